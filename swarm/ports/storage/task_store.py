@@ -22,6 +22,7 @@ from swarm.model.objects import Task, TaskStatus, revision_key
 from swarm.model.specs import ServiceSpec
 from swarm.plan.networks.names import NetworkChange
 from swarm.ports import threads
+from swarm.ports.storage.sqlite_damage import READ_ERRORS, check_tables, is_damage
 from swarm.ports.storage.sqlite_transaction import Transaction
 from swarm.runtime.errors import ErrorCode, SwarmError
 
@@ -149,8 +150,8 @@ class SqliteTaskStore:
             tasks = self._read()
             networks = self._networks()
             self._check()
-        except (sqlite3.DatabaseError, plain.PlainError, KeyError) as error:
-            if isinstance(error, sqlite3.OperationalError):
+        except (*READ_ERRORS, plain.PlainError, KeyError) as error:
+            if not is_damage(error, self._path):
                 raise
             self._put_aside(error)
             self._read()
@@ -163,6 +164,7 @@ class SqliteTaskStore:
         problems = [row[0] for row in self._connection.execute("PRAGMA quick_check(3)")]
         if problems != ["ok"]:
             raise sqlite3.DatabaseError("; ".join(" ".join(problems).splitlines()))
+        check_tables(self._connection, _SCHEMA)
 
     def _put_aside(self, error: Exception) -> None:
         self._close()

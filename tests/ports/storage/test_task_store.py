@@ -182,3 +182,20 @@ async def test_a_store_that_cannot_write_says_so(tmp_path: Path) -> None:
     memory = MemoryTaskStore(refusing="disk full")
     with pytest.raises(TaskStoreFailed, match="disk full"):
         await memory.assign([stored("a")])
+
+
+async def test_a_flipped_bit_in_what_describes_the_tables_keeps_no_agent_from_starting(tmp_path: Path) -> None:
+    store = SqliteTaskStore(tmp_path)
+    await store.open()
+    await store.assign([stored("a")])
+    await store.aclose()
+    data = (tmp_path / "tasks.db").read_bytes()
+    for at in (18, 47, *range(data.index(b"CREATE TABLE"), 4096, 7)):
+        (copy := tmp_path / f"copy{at}").mkdir()
+        (copy / "tasks.db").write_bytes(data[:at] + bytes((data[at] ^ 0x80,)) + data[at + 1 :])
+        store = SqliteTaskStore(copy)
+        assert await store.open() == [stored("a")] or (copy / "tasks.damaged").exists(), at
+        await store.assign([stored("a"), stored("b", 2)])
+        await store.record({TaskId("a"): RUNNING})
+        assert await store.open() == [evolve(stored("a"), status=RUNNING), stored("b", 2)], at
+        await store.aclose()

@@ -26,7 +26,8 @@ from swarm.ports.storage.raft_log.opening import (
     note_mark,
     open_database,
 )
-from swarm.ports.storage.raft_log.records import SealedRow, insert_rows, seal_row
+from swarm.ports.storage.raft_log.records import SCHEMA, SealedRow, insert_rows, seal_row
+from swarm.ports.storage.raft_log.refusals import damaged
 from swarm.ports.storage.raft_log.rekey import seal_check, seal_rows
 from swarm.ports.storage.raft_log.rows import Rows, read_rows
 from swarm.ports.storage.raft_log.snapshot_files import SnapshotFiles
@@ -35,6 +36,7 @@ from swarm.ports.storage.raft_log.tail import FILE_NAME as TAIL_NAME
 from swarm.ports.storage.raft_log.tail import take_over_tail
 from swarm.ports.storage.raft_log.wal_look import look_into_wal
 from swarm.ports.storage.seal import Sealer
+from swarm.ports.storage.sqlite_damage import READ_ERRORS, check_tables, is_damage
 from swarm.ports.storage.sqlite_transaction import Transaction
 from swarm.raft.messages import HardState, Index, RaftSnapshot
 
@@ -74,17 +76,20 @@ class LogDatabase:
         repaired = look_into_wal(self._path, mark, boot)
         if repaired:
             self._end_file.doubt(mark, boot)
-        db = open_database(self._path)
         try:
-            return self._read_all(db, repaired, mark, boot)
-        except BaseException:
-            self._db = None
-            db.close()
+            self._db = open_database(self._path)
+            return self._read_all(self._db, repaired, mark, boot)
+        except BaseException as error:
+            db, self._db = self._db, None
+            if db is not None:
+                db.close()
+            if isinstance(error, READ_ERRORS) and is_damage(error, self._path):
+                raise damaged(self._path, " ".join(str(error).split()), "it cannot be read") from error
             raise
 
     def _read_all(self, db: sqlite3.Connection, repaired: str, mark: LogEnd | None, boot: str) -> Recovered:
-        self._db = db
         format = check_format(db, self._path, self._sealer)
+        check_tables(db, SCHEMA)
         self._snapshots.read_meta(db, self._sealer)
         if format == FORMAT_WITH_CHUNKS:
             move_snapshot(db, self._snapshots)

@@ -58,10 +58,13 @@ def check_format(db: sqlite3.Connection, path: Path, sealer: Sealer) -> int:
         with Transaction(db):
             db.execute("INSERT INTO meta VALUES ('format', ?), ('key', ?)", (FORMAT, sealed))
         return FORMAT
-    if meta.get("format") not in (FORMAT_WITH_CHUNKS, FORMAT, FORMAT_WITH_TAIL):
+    format = meta.get("format")
+    if not isinstance(format, int) or format < FORMAT_WITH_CHUNKS:
+        raise damaged(path, "it names no format", "it cannot be read")
+    if format > FORMAT_WITH_TAIL:
         raise LogDamaged(
-            f"{path} has format {meta.get('format')!r}; this version of swarm reads formats {FORMAT_WITH_CHUNKS} to "
-            f"{FORMAT_WITH_TAIL}. If a newer version wrote it, start that one"
+            f"{path} has format {format}; this version of swarm reads formats {FORMAT_WITH_CHUNKS} to "
+            f"{FORMAT_WITH_TAIL}. If a newer version wrote it, start that one. If none did, it is damaged. {WAY_OUT}"
         )
     try:
         sealer.open(meta.get("key"), b"key")
@@ -73,7 +76,7 @@ def check_format(db: sqlite3.Connection, path: Path, sealer: Sealer) -> int:
             ) from None
         # Only the check record is damaged: the key does open the log's records.
         seal_check(db, sealer)
-    return int(meta["format"])
+    return format
 
 
 def set_format(db: sqlite3.Connection) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from swarm.ports.storage.raft_log.end import LogEnd
 from swarm.ports.storage.raft_log.refusals import damaged
 from swarm.ports.storage.raft_log.wal import read_wal
+from swarm.ports.storage.sqlite_damage import READ_ERRORS
 
 
 def look_into_wal(log: Path, mark: LogEnd | None, boot: str) -> str:
@@ -43,5 +44,5 @@ def _last_row(log: Path) -> int:
                 return int(db.execute("SELECT coalesce(max(seq), 0) FROM records").fetchone()[0])
             finally:
                 db.close()
-    except (OSError, sqlite3.Error):
+    except (OSError, *READ_ERRORS):
         return -1

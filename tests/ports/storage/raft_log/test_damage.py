@@ -232,3 +232,25 @@ async def test_nothing_is_stored_in_the_clear(tmp_path: Path) -> None:
     copy = await crashed(tmp_path / "raft", secret)
     for file in copy.iterdir():
         assert b"secret" not in file.read_bytes()
+
+
+async def test_a_flipped_bit_in_what_describes_the_tables_is_told_as_damage(tmp_path: Path) -> None:
+    """SQLite's own check reads neither the file's header nor the names and types of columns."""
+    async with opened(tmp_path / "raft") as (store, _):
+        await write_ten(store)
+    expected = await recovered_in(tmp_path / "raft")
+    data = (tmp_path / "raft" / "log.db").read_bytes()
+    format_at = data.index(b"format")
+    refused = 0
+    for at in (18, 47, *range(data.index(b"CREATE TABLE"), BLOCK, 5), *range(format_at - 2, format_at + 7)):
+        copy = tmp_path / f"copy{at}"
+        shutil.copytree(tmp_path / "raft", copy)
+        (copy / "log.db").write_bytes(data[:at] + bytes((data[at] ^ 0x80,)) + data[at + 1 :])
+        try:
+            async with opened(copy) as (store, recovered):
+                assert recovered == expected, at
+                await store.write(LogBatch(entries=entries(11, 11)))
+        except LogDamaged as error:
+            refused += 1
+            assert re.fullmatch(r".*log\.db is damaged: .*join it again.*", error.text), at
+    assert refused > 30
