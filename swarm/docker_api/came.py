@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import reprlib
 from collections.abc import Iterable
 from typing import Any, Final, NoReturn
 
@@ -11,6 +12,8 @@ from swarm.model.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 NUMBER_MAX: Final = (1 << 63) - 1
+NAMED_DEPTH_MAX: Final = 4
+"""Levels that a refusal names below an unknown field: as many as Docker's own fields have."""
 
 
 @frozen
@@ -51,7 +54,7 @@ class Came:
         """The number; 0 for none."""
         if isinstance(self.value, bool) or not isinstance(self.value, int | float | None):
             self._wrong("a number")
-        return float(self.value or 0)
+        return float(self.value if isinstance(self.value, float) else self.number())
 
     def switch(self) -> bool:
         """Whether it is on; False for none."""
@@ -83,7 +86,8 @@ class Came:
         return {Came(key, self.path).text(): Came(value, f"{self.path}.{brief(key)}").text() for key, value in pairs}
 
     def _wrong(self, wanted: str) -> NoReturn:
-        self.refuse(f"{brief(str(self.value))} is not {wanted}")
+        shown = reprlib.repr(self.value) if isinstance(self.value, dict | list) else str(self.value)  # at any depth
+        self.refuse(f"{brief(shown)} is not {wanted}")
 
 
 class JsonFields:
@@ -96,7 +100,7 @@ class JsonFields:
 
     def __getitem__(self, key: str) -> Came:
         name = self._names.get(key.lower(), key)
-        return Came(self.values.get(name), f"{self._path}.{key}" if self._path else key)
+        return Came(self.values.get(name), f"{self._path}.{brief(key)}" if self._path else brief(key))
 
     def refuse_others(self, known: Iterable[str]) -> None:
         """Refuse unknown fields that are not empty, so that nothing is dropped silently."""
@@ -117,13 +121,20 @@ def _is_unicode(text: str) -> bool:
 
 def _innermost(came: Came) -> Came:
     """The first field in nested objects that is not empty."""
-    while isinstance(came.value, dict):
+    for _ in range(NAMED_DEPTH_MAX):
+        if not isinstance(came.value, dict):
+            break
         name, value = next((name, value) for name, value in came.value.items() if not _is_empty(value))
-        came = Came(value, f"{came.path}.{name}")
+        came = Came(value, f"{came.path}.{brief(name)}")
     return came
 
 
 def _is_empty(value: Any) -> bool:
-    if isinstance(value, dict):
-        return all(_is_empty(item) for item in value.values())
-    return not value
+    """Without recursion, since the client chooses the depth."""
+    left = [value]
+    while left:
+        if isinstance(item := left.pop(), dict):
+            left += item.values()
+        elif item:
+            return False
+    return True

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from swarm.ca.certificates import load_certificates
 from swarm.docker_api import roots
 from swarm.docker_api.came import Came
-from swarm.docker_api.fields.kinds import DURATION, MAP, NUMBER, SWITCH, constant
+from swarm.docker_api.fields.kinds import DURATION, MAP, NUMBER, SWITCH, constant, unsigned
 from swarm.docker_api.fields.table import Field, FieldConverter, Json, NameTranslator, Plain, Section
 from swarm.docker_api.times import time_text
 from swarm.model.addresses.networks import CHOSEN_PREFIX, VXLAN_PORT
@@ -56,7 +56,7 @@ _NO_NAMES: Final[Any] = None
 _HISTORY: Final = Field("TaskHistoryRetentionLimit", "task_history_limit", IfGiven(NUMBER, zero_counts=True), True)
 _AUTOLOCK: Final = Field("AutoLockManagers", "autolock", IfGiven(SWITCH, zero_counts=True), True)
 _EXPIRY: Final = Field("NodeCertExpiry", "certificate_expiry_s", IfGiven(DURATION))
-_FORCE_ROTATE: Final = Field("ForceRotate", "root_changes", IfGiven(NUMBER, zero_counts=True))
+_FORCE_ROTATE: Final = Field("ForceRotate", "root_changes", IfGiven(unsigned(), zero_counts=True))
 _ELSEWHERE: Final = Plain(lambda _: None, lambda _: None)
 """No setting: `roots.py` reads it."""
 SETTINGS: Final = Section(
@@ -74,7 +74,7 @@ SETTINGS: Final = Section(
             Section(
                 (
                     Field("SnapshotInterval", "snapshot_interval", IfGiven(NUMBER), always=True),
-                    Field("KeepOldSnapshots", "old_snapshots", IfGiven(NUMBER, zero_counts=True), always=True),
+                    Field("KeepOldSnapshots", "old_snapshots", IfGiven(unsigned(), zero_counts=True), always=True),
                     Field("LogEntriesForSlowFollowers", "kept_entries", IfGiven(NUMBER), always=True),
                     Field("ElectionTick", "election_tick", IfGiven(NUMBER), always=True),
                     Field("HeartbeatTick", "heartbeat_tick", IfGiven(NUMBER), always=True),

@@ -9,19 +9,22 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator
 from copy import deepcopy
+from functools import reduce
 from typing import Any
 
 import pytest
 
 from swarm.docker_api.came import Came
+from swarm.docker_api.cluster import SETTINGS as CLUSTER_FIELDS
 from swarm.docker_api.cluster import read_settings
 from swarm.docker_api.entering import read_founding, read_joining
-from swarm.docker_api.fields.service import BLANK, read_service
+from swarm.docker_api.fields.service import BLANK, read_service, show_service
 from swarm.docker_api.files import read_file
 from swarm.docker_api.networks import read_network
 from swarm.docker_api.nodes import read_node
 from swarm.docker_api.roots import read_root
-from swarm.model.specs import ClusterSettings, NodeSpec
+from swarm.model.specs import ClusterSettings, ContainerSpec, Mount, NodeSpec, RaftSettings, ServiceSpec, TaskSpec
+from swarm.model.states import MountType
 from swarm.runtime.errors import SwarmError
 from tests.docker_api.fields.test_service import NAMES
 
@@ -341,3 +344,55 @@ def test_a_field_is_used_or_refused(request_path: str, path: str, value: Any) ->
         assert path.rpartition(".")[2] in refused.text or path.split(".")[-2] in refused.text, refused.text
         is_used = True
     assert is_used is ((request_path, path) not in ASK_FOR_NOTHING)
+
+
+def nested(depth: int, wrap: Callable[[Any], Any]) -> Any:
+    return reduce(lambda inner, _: wrap(inner), range(depth), 1)
+
+
+ENORMOUS = {
+    "objects": nested(5_000, lambda inner: {"a": inner}),
+    "lists": nested(5_000, lambda inner: [inner]),
+    "number": 10**400,
+    "key": {"a" * 5_000: 1},
+}
+
+
+@pytest.mark.parametrize("what", ENORMOUS)
+def test_an_enormous_value_in_any_field_is_refused_in_a_few_words(what: str) -> None:
+    for request, path in {case[:2] for case in cases()} | {(request, "Unknown") for request in REQUESTS}:
+        read, body, _ = REQUESTS[request]
+        try:
+            read(put(body, path, ENORMOUS[what]))
+        except SwarmError as refused:
+            assert len(refused.text) < 500, (request, path)
+
+
+@pytest.mark.parametrize(
+    ("request_path", "path", "value"),
+    [
+        ("/services/create", "TaskTemplate.ForceUpdate", -1),
+        ("/services/create", "TaskTemplate.ContainerSpec.Mounts.2.TmpfsOptions.Mode", 1 << 32),
+        ("/swarm/update", "Raft.KeepOldSnapshots", -1),
+        ("/swarm/update", "CAConfig.ForceRotate", -1),
+    ],
+)
+def test_a_number_that_dockers_client_cannot_read_back_is_refused(request_path: str, path: str, value: int) -> None:
+    """It gives up a whole answer for one number that does not fit its type."""
+    read, body, _ = REQUESTS[request_path]
+    with pytest.raises(SwarmError, match=f"{path.rpartition('.')[2]}: {value} is not between 0 and"):
+        read(put(body, path, value))
+
+
+def test_such_a_number_of_an_earlier_version_is_shown_so_that_it_fits() -> None:
+    container = ContainerSpec("busybox", mounts=(Mount("/t", type=MountType.TMPFS, tmpfs_mode=1 << 40),))
+    spec = ServiceSpec("web", TaskSpec(container, force_update=-1))
+    shown = show_service(spec, NAMES)
+    assert shown["TaskTemplate"]["ForceUpdate"] == 0
+    assert shown["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["TmpfsOptions"]["Mode"] == (1 << 32) - 1
+    assert read_service(shown, spec, NAMES) == spec
+
+    settings = ClusterSettings(raft=RaftSettings(old_snapshots=-1), root_changes=-1)
+    sent = CLUSTER_FIELDS.show_all(settings, NAMES)
+    assert (sent["Raft"]["KeepOldSnapshots"], sent["CAConfig"].get("ForceRotate", 0)) == (0, 0)
+    assert read_settings(Came(sent), settings) == settings

@@ -25,8 +25,10 @@ from swarm.docker_api.fields.kinds import (
     Words,
     choice,
     constant,
+    unsigned,
 )
 from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section
+from swarm.model.rules.containers import TMPFS_MODE_MAX
 from swarm.model.specs import (
     CREATED,
     NONRECURSIVE,
@@ -119,7 +121,7 @@ MOUNT: Final = Section(
             Section(
                 (
                     Field("SizeBytes", "tmpfs_size_bytes", NUMBER),
-                    Field("Mode", "tmpfs_mode", NUMBER),
+                    Field("Mode", "tmpfs_mode", unsigned(TMPFS_MODE_MAX)),
                     Field(
                         "Options",
                         "options",

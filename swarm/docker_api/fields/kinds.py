@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from swarm.docker_api.came import Came
+from swarm.docker_api.came import NUMBER_MAX, Came
 from swarm.docker_api.fields.table import Json, NameTranslator, Plain
 from swarm.model.quote import brief
 from swarm.model.specs import Global, GlobalJob, Mode, Replicated, ReplicatedJob
@@ -52,6 +52,17 @@ MAYBE_DURATION: Final = Plain(
 )
 COUNT_TEXT: Final = Plain(lambda value: str(value or 0), lambda came: _whole(came))
 """A user's or group's number, which is a text in JSON."""
+
+
+def unsigned(most: int = NUMBER_MAX) -> Plain:
+    """A number without a sign in Docker's client, which gives up a whole answer for one that does not fit its type."""
+
+    def read(came: Came) -> int:
+        if not 0 <= came.number() <= most:
+            came.refuse(f"{came.number()} is not between 0 and {most}")
+        return came.number()
+
+    return Plain(lambda value: max(0, min(most, value)), read)
 
 
 def duration(missing_s: float) -> Plain:

@@ -24,6 +24,7 @@ from swarm.docker_api.fields.kinds import (
     choice,
     constant,
     duration,
+    unsigned,
 )
 from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section
 from swarm.model.specs import (
@@ -197,7 +198,7 @@ TASK: Final = Section(
         Field("Placement", "placement", PLACEMENT),
         Field("Networks", "", TaskNetworks()),
         Field("LogDriver", "log_driver", LOG_DRIVER),
-        Field("ForceUpdate", "force_update", NUMBER, always=True),
+        Field("ForceUpdate", "force_update", unsigned(), always=True),
         Field("Runtime", "", constant("container", why="services run containers")),
     )
 )

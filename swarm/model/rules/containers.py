@@ -25,6 +25,8 @@ HOSTNAME_LENGTH_MAX: Final = 64
 """See `HOST_NAME_MAX` in limits.h(0p)."""
 OOM_SCORE_MAX: Final = 1_000
 LIMIT_MAX: Final = (1 << 63) - 1
+TMPFS_MODE_MAX: Final = (1 << 32) - 1
+"""The Engine API has 32 bits for it."""
 GATEWAY: Final = "host-gateway"
 """In a hosts entry, the address at which a container reaches its machine."""
 ULIMITS: Final = frozenset((
@@ -72,9 +74,10 @@ def engine_problems(container: ContainerSpec) -> Iterator[str]:
         yield f"directory {quoted(container.dir)} is not an absolute path"
     if len(container.hostname) > HOSTNAME_LENGTH_MAX and "{{" not in container.hostname:
         yield f"host name {quoted(container.hostname)} is longer than {HOSTNAME_LENGTH_MAX} characters"
-    for argument in (*container.command, *container.args):
-        if "\0" in argument:
-            yield f"argument {quoted(argument)} has a null character, which no program can get"
+    arguments = [("argument", text) for text in (*container.command, *container.args)]
+    for what, text in (*arguments, ("directory", container.dir), ("user", container.user)):
+        if "\0" in text:
+            yield f"{what} {quoted(text)} has a null character, which no program can get"
     yield from _mounts(container.mounts)
     for entry in (entry for line in container.hosts for entry in host_entries(line)):
         name, _, address = entry.partition(":")
@@ -164,10 +167,7 @@ def _source(mount: Mount) -> Iterator[str]:
         if not mount.source.startswith(("/", "{{")):
             yield f"a bind needs an absolute path as its source, not {quoted(mount.source)}"
     elif mount.type is MountType.TMPFS:
-        if mount.source:
-            yield f"a tmpfs has no source, but {quoted(mount.source)} is given"
-        if min(mount.tmpfs_size_bytes, mount.tmpfs_mode) < 0:
-            yield "size and mode of a tmpfs cannot be negative"
+        yield from _tmpfs(mount)
     elif mount.type is MountType.CLUSTER:
         known = ()
         yield from filter(None, [volume_name_problem(group_of(mount.source) or mount.source)])
@@ -182,6 +182,18 @@ def _source(mount: Mount) -> Iterator[str]:
     for option in mount.options:
         if not (_TMPFS.match(option) if mount.type is MountType.TMPFS else option in known):
             yield f"there is no option {quoted(option)} for a {mount.type} mount"
+
+
+def _tmpfs(mount: Mount) -> Iterator[str]:
+    if mount.source:
+        yield f"a tmpfs has no source, but {quoted(mount.source)} is given"
+    if min(mount.tmpfs_size_bytes, mount.tmpfs_mode) < 0:
+        yield "size and mode of a tmpfs cannot be negative"
+    elif mount.tmpfs_mode > TMPFS_MODE_MAX:
+        yield f"mode {brief(f'{mount.tmpfs_mode:o}')} is too large: write it in octal, as in 1777"
+    for option in mount.options:
+        if re.match(r"[ug]id=[^0-9+]", option):
+            yield f"the id in {quoted(option)} has to be a number: the kernel knows no names"
 
 
 def volume_name_problem(name: str) -> str:
