@@ -48,7 +48,7 @@ class RaftGap:
             )
         return ""
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check whether the gap is closed, or whether the leader lacks entries that are committed here."""
         if self._raft.differs_at != self._differs_at:
             self._differs_at = self._raft.differs_at

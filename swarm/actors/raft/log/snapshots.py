@@ -99,7 +99,7 @@ class Snapshots:
             scope.cancel()
 
     # --- taking ----------------------------------------------------------------------------------------------------
-    def look(self) -> None:
+    def check(self) -> None:
         """Take a snapshot if one is due, and drop those that are no longer being sent."""
         if self._sendable and not self._loading:
             self._forget_sent()
