@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import trio
 
-import swarm.actors.agent.tasks.volumes as keeper
+import swarm.actors.agent.tasks.driver_calls as calls
 import swarm.plan.drivers.requests as requests
 import swarm.plan.drivers.steps as steps
 import swarm.plan.schedule.volumes as placing
@@ -68,7 +68,7 @@ def each_try_makes_another_disk() -> list[Patch]:
         method, asked = original(volume, secrets, topology)
         return method, ({**asked, "name": volume.call.ticket} if "name" in asked else asked)
 
-    return [(keeper, "controller_request", request)]
+    return [(calls, "controller_request", request)]
 
 
 PLANTS = (next_node_does_not_wait, detached_under_its_task, each_try_makes_another_disk)

@@ -4,6 +4,8 @@ A volume is mounted before its first task is prepared, and unmounted after its l
 each volume waits for its own calls alone, and what a driver says that it has mounted is looked up in the table of mounts.
 Whatever is mounted and neither attached nor used is unmounted, so a node that comes back, or a daemon that starts again, tidies
 up by itself.
+
+This file says when a driver is called, `driver_calls.py` how.
 """
 
 from __future__ import annotations
@@ -11,23 +13,22 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, Final, NoReturn, Protocol, TypeAlias, TypeVar
+from typing import Final, NoReturn, Protocol, TypeAlias, TypeVar
 
 import trio
 from attrs import evolve
 
+from swarm.actors.agent.tasks.driver_calls import DriverCalls, describe_driver, mount, unmount, without_secrets
 from swarm.csi.errors import CallError
 from swarm.executors.base import TemporaryError, Workload
 from swarm.model.driver_volumes import VolumeOwner, owner_of
 from swarm.model.ids import TaskId
 from swarm.model.mounts import driver_volumes
-from swarm.model.specs import ContainerSpec, DriverDescription, Mount, Topology
+from swarm.model.specs import ContainerSpec, DriverDescription, Mount
 from swarm.model.states import MountType
-from swarm.plan.drivers.requests import answer_of, controller_request, node_request
-from swarm.plan.drivers.steps import CALL_S, Answer
 from swarm.plan.nodes.leases import LEASE_S
 from swarm.ports.storage.volume_drivers import Place, VolumeDrivers
-from swarm.runtime import ErrorCode, Request, Subscribe, SwarmError
+from swarm.runtime import Request, Subscribe, SwarmError
 from swarm.runtime.backoff import growing_pause_s
 from swarm.wire.messages import drivers as api
 
@@ -45,18 +46,13 @@ LOOK_S: Final = 5.0
 DESCRIBE_S: Final = 30.0
 """Seconds between two questions to a driver that answers."""
 WINDOW: Final = 16
-FOLLOW_AGAIN_S: Final = 2.0
 ASK_S: Final = 10.0
-SHORT_S: Final = 10.0
-"""Seconds that a driver has to describe itself."""
 WAIT_S: Final = 10.0
 """Seconds that a task waits for a volume before it says so."""
 AGAIN_S_MAX: Final = 30.0
 LEAVE_S: Final = 30.0
 """How long a node that leaves waits for drivers."""
 LEAVE_LOOK_S: Final = 0.1
-CONTROLLER, CREATES, ATTACHES, STAGES = 1, 1, 2, 1
-"""Capabilities of a driver, of its controller, and of a node's part."""
 
 
 class LeaderFinder(Protocol):
@@ -98,7 +94,7 @@ class VolumeKeeper:
         self._news = trio.Event()
         self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         """By the directory of each volume."""
-        self._calls: dict[str, trio.CancelScope] = {}
+        self._calls = DriverCalls(drivers, self.ask)
         self._errors: dict[str, tuple[int, str]] = {}
         """By the directory of a volume that cannot be unmounted: how often that failed, and why."""
 
@@ -121,7 +117,7 @@ class VolumeKeeper:
 
         async def look(name: str) -> None:
             try:
-                found[name] = await self._description(name)
+                found[name] = await describe_driver(self._drivers, name)
             except CallError as error:
                 found[name] = evolve(before.get(name, DriverDescription(name)), problem=f"it says {error}")
 
@@ -136,37 +132,11 @@ class VolumeKeeper:
             self.described = described
             self._changed()
 
-    async def _description(self, name: str) -> DriverDescription:
-        node = await self._drivers.ask(name, "Node/NodeGetInfo", {}, SHORT_S)
-        if not node["node_id"]:
-            raise CallError("INTERNAL", "it has no name for this node")
-        has_controller = CONTROLLER in await self._abilities(name, "Identity/GetPluginCapabilities")
-        can: Collection[int] = ()
-        if has_controller:
-            try:
-                can = await self._abilities(name, "Controller/ControllerGetCapabilities")
-            except CallError as error:
-                if error.code != "UNIMPLEMENTED":  # then another node's socket serves these calls
-                    raise
-        return DriverDescription(
-            name,
-            node["node_id"],
-            max(0, node["max_volumes_per_node"]),
-            Topology(node.get("accessible_topology", {}).get("segments", {})),
-            has_controller,
-            CREATES in can,
-            ATTACHES in can,
-        )
-
-    async def _abilities(self, driver: str, method: str) -> Collection[int]:
-        found = await self._drivers.ask(driver, method, {}, SHORT_S)
-        return frozenset([one["one"]["type"] for one in found["capabilities"] if "one" in one])
-
     # --- what the leader wants -------------------------------------------------------------------------------------
     async def _follow(self, nursery: trio.Nursery) -> None:
         def take(tasks: api.DriverTasks) -> None:
             self._learn(tasks)
-            self._begin(tasks, nursery)
+            self._calls.begin(tasks, nursery)
 
         def left() -> None:
             nursery.start_soon(self._forget, self._tasks)
@@ -187,54 +157,6 @@ class VolumeKeeper:
     async def ask(self, request: Request[R]) -> R:
         """The leader's answer. Raises `SwarmError`."""
         return await self._leader.ask_leader(LEADER, request, timeout_s=ASK_S)
-
-    # --- calls about the storage -----------------------------------------------------------------------------------
-    def _begin(self, tasks: api.DriverTasks, nursery: trio.Nursery) -> None:
-        wanted = {task.volume.call.ticket: task for task in tasks.calls if task.volume.call is not None}
-        for ticket in self._calls.keys() - wanted.keys():
-            self._calls.pop(ticket).cancel()
-        for ticket, task in wanted.items():
-            if ticket not in self._calls:
-                self._calls[ticket] = trio.CancelScope()
-                nursery.start_soon(self._call, ticket, task, self._calls[ticket])
-
-    async def _call(self, ticket: str, task: api.DriverTask, scope: trio.CancelScope) -> None:
-        """Make a call if the leader allows it, and report its answer until a leader has it."""
-        with scope:
-            if not await self._may_begin(task, ticket):
-                return  # a predecessor of this daemon may have begun it: the leader gives it up when it has surely ended
-            answer = await self._made(task)
-            if answer.code:
-                LOG.warning(
-                    "volume %s: %s says %s: %s", task.volume.id, task.volume.spec.driver, answer.code, answer.text
-                )
-            while True:
-                try:
-                    await self.ask(api.ReportDriverAnswer(task.volume.id, ticket, answer))
-                    return
-                except SwarmError as error:
-                    LOG.info("no leader learns of volume %s: %s", task.volume.id, error.text)
-                    await trio.sleep(FOLLOW_AGAIN_S)
-
-    async def _may_begin(self, task: api.DriverTask, ticket: str) -> bool:
-        while True:
-            asked_at = trio.current_time()
-            try:
-                left_s = await self.ask(api.BeginDriverCall(task.volume.id, ticket))
-                return trio.current_time() < asked_at + left_s
-            except SwarmError as error:
-                if error.code is ErrorCode.PRECONDITION:
-                    return False
-                await trio.sleep(FOLLOW_AGAIN_S)
-
-    async def _made(self, task: api.DriverTask) -> Answer:
-        method, request = controller_request(task.volume, task.secrets, task.topology)
-        try:
-            return answer_of(method, await self._drivers.ask(task.volume.spec.driver, method, request, CALL_S))
-        except CallError as error:
-            if error.code == "NOT_FOUND" and ("Delete" in method or "Unpublish" in method):
-                return Answer()  # there is nothing left to undo
-            return Answer(error.code, _without(error.text, task.secrets.values()))
 
     async def leave(self) -> None:
         """Unmount everything. Once the node has left, its volumes are detached, and what was not written yet would be lost."""
@@ -267,9 +189,9 @@ class VolumeKeeper:
             place = self._drivers.place(task.volume.spec.driver, task.volume.handle)
             async with self._locks[place.directory]:
                 if place.data not in self._drivers.mounted():
-                    await self._mount(task, place)
+                    await mount(self._drivers, task, place)
         except CallError as error:
-            text = _without(error.text, task.secrets.values())
+            text = without_secrets(error.text, task.secrets.values())
             raise TemporaryError(
                 f"volume {task.volume.id} is not mounted: {task.volume.spec.driver} says {error.code}: {text}"
             ) from None
@@ -293,23 +215,6 @@ class VolumeKeeper:
     def _task_of(self, use: Use) -> api.DriverTask | None:
         attached = () if self._tasks is None else self._tasks.attached
         return next((task for task in attached if task.volume.is_meant(*use)), None)
-
-    async def _mount(self, task: api.DriverTask, place: Place) -> None:
-        volume = task.volume
-        (claim,) = volume.claims
-        request = node_request(volume, claim, task.secrets)
-        self._drivers.make(place)
-        if STAGES in await self._abilities(place.driver, "Node/NodeGetCapabilities"):
-            request["staging_target_path"] = place.stage
-            await self._drivers.ask(place.driver, "Node/NodeStageVolume", request, CALL_S)
-        await self._drivers.ask(place.driver, "Node/NodePublishVolume", request | {"target_path": place.data}, CALL_S)
-        if place.data not in self._drivers.mounted():
-            raise CallError(
-                "OK",
-                "but it mounted nothing that this node sees: run its container with --mount "
-                f"type=bind,source={_above(place)},target={_above(place)},bind-propagation=rshared",
-            )
-        LOG.info("volume %s is mounted", volume.id)
 
     async def _tidy(self, nursery: trio.Nursery) -> None:
         """Unmount what nobody needs, each volume by itself."""
@@ -354,7 +259,7 @@ class VolumeKeeper:
         error = ""
         try:
             async with self._locks[place.directory]:
-                await self._unmount(place)
+                await unmount(self._drivers, place)
             self._errors.pop(place.directory, None)
             self._locks.pop(place.directory, None)
         except CallError as failed:
@@ -372,33 +277,3 @@ class VolumeKeeper:
                 LOG.info("no leader learns of volume %s: %s", name, unheard.text)
         if error:
             await trio.sleep(growing_pause_s(LOOK_S, AGAIN_S_MAX, self._errors[place.directory][0]))
-
-    async def _unmount(self, place: Place) -> None:
-        """Undo `_mount`, wholly or in part."""
-        if place not in self._drivers.places():
-            return
-        await self._undo(place, "Node/NodeUnpublishVolume", target_path=place.data)
-        if STAGES in await self._abilities(place.driver, "Node/NodeGetCapabilities"):
-            await self._undo(place, "Node/NodeUnstageVolume", staging_target_path=place.stage)
-        if left := {place.stage, place.data} & set(self._drivers.mounted()):
-            raise CallError("INTERNAL", f"it left {', '.join(sorted(left))} mounted")
-        self._drivers.clear(place)
-        LOG.info("volume %s of %s is unmounted", place.handle, place.driver)
-
-    async def _undo(self, place: Place, method: str, **paths: Any) -> None:
-        try:
-            await self._drivers.ask(place.driver, method, {"volume_id": place.handle, **paths}, CALL_S)
-        except CallError as error:
-            if error.code != "NOT_FOUND":
-                raise
-
-
-def _above(place: Place) -> str:
-    return place.directory.rsplit("/", 2)[0]
-
-
-def _without(text: str, secrets: Iterable[str]) -> str:
-    """A driver's words without the secrets that it was given."""
-    for secret in secrets:
-        text = text.replace(secret, "***") if secret else text
-    return text
