@@ -75,3 +75,17 @@ def test_the_overview_leads_to_every_design_page() -> None:
     overview = ROOT / "docs/design/overview.md"
     linked = set(re.findall(r"\]\((\w+\.md)[)#]", overview.read_text()))
     assert {page.name for page in overview.parent.glob("*.md")} - {overview.name} == linked
+
+
+def test_the_rules_for_a_closed_firewall_open_every_port_between_nodes() -> None:
+    page = (ROOT / "docs/ports.md").read_text()
+    rows = re.findall(r"^\| (TCP|UDP) ([0-9, ]+) \|(.*)$", page, re.MULTILINE)
+    needed = {
+        (protocol.lower(), port)
+        for protocol, ports, rest in rows
+        for port in ports.split(", ")
+        if "each other" in rest and "inside the encrypted tunnels" not in rest
+    }
+    rules = re.findall(r"ip saddr \S+ (tcp|udp) dport ([{0-9, }]+) accept", page)
+    opened = {(protocol, port) for protocol, ports in rules for port in re.findall("[0-9]+", ports)}
+    assert needed and needed <= opened

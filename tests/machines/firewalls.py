@@ -24,7 +24,7 @@ def own_rules(page: str) -> str:
 
 BEFORE = {
     "ufw": f"""
-ufw allow proto tcp from {NODES} to any port 4242
+ufw allow proto tcp from {NODES} to any port 4242,4243
 ufw allow proto udp from {NODES} to any port 4789,4242,4243
 ufw --force enable
 """,
