@@ -57,6 +57,18 @@ def test_any_manager_finds_what_is_wrong_on_any_node() -> None:
     assert run_world("doctor", story).violations == []
 
 
+def test_a_log_that_takes_no_change_is_found() -> None:
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=1)
+        await world.converge(within_s=60)
+        world.nodes["m1"].machine.fill_disk(full=True)
+        assert Check.LOG in {finding.check for finding in (await examine(world, "m1")).findings}
+        world.nodes["m1"].machine.fill_disk(full=False)
+        await world.converge(within_s=60)
+
+    assert run_world("doctor", story).violations == []
+
+
 def test_a_way_that_is_closed_is_found_at_the_node_that_closes_it() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=3, workers=2)

@@ -127,3 +127,17 @@ def test_a_service_without_a_name_gets_one() -> None:
         assert (await docker.get(f"/services/{id}"))["Spec"]["Name"].startswith("nginx-")
 
     on_cluster(story)
+
+
+def test_a_spread_that_is_no_label_gets_a_warning_and_a_window_of_0_comes_back() -> None:
+    async def story(world: World, docker: Docker) -> None:
+        sent = body()
+        sent["TaskTemplate"]["Placement"] = {"Preferences": [{"Spread": {"SpreadDescriptor": "shelf"}}]}
+        sent["TaskTemplate"]["RestartPolicy"] = {"Condition": "on-failure", "Window": 0}
+        warnings = (await docker.post("/services/create", sent))["Warnings"]
+        assert any("not spread over 'shelf'" in warning for warning in warnings)
+        shown = (await docker.get("/services/web"))["Spec"]["TaskTemplate"]
+        assert shown["Placement"] == sent["TaskTemplate"]["Placement"]
+        assert shown["RestartPolicy"]["Window"] == 0
+
+    on_cluster(story)
