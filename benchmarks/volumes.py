@@ -1,4 +1,4 @@
-"""How much does the second copy of a volume cost, when 0.2 % of it has changed since the first?
+"""How much does the second copy of a volume of 1 GB cost, when 0.2 % of it has changed since the first?
 
 python -m benchmarks.volumes
 
@@ -15,7 +15,7 @@ from time import process_time, sleep
 from benchmarks._scale import scaled
 from swarm.ports.storage.tree_copy import Receiver, Sender
 
-FILES, FILE_BYTES, PAGE_BYTES = 16, scaled(16 << 20, 1 << 20), 8192
+FILES, FILE_BYTES, PAGE_BYTES = 16, scaled(60 << 20, 1 << 20), 8192
 PAUSE_S = 1.2
 """Files that are younger than a second are read again."""
 

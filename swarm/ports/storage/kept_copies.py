@@ -18,7 +18,8 @@ from typing import IO, Final
 from attrs import define, field
 
 from swarm.ports.storage import disk
-from swarm.ports.storage.tree_copy import PART_BYTES, CopyBroken, Sender, is_empty, link_tree
+from swarm.ports.storage.tree_copy import PART_BYTES, CopyBroken, Sender
+from swarm.ports.storage.tree_files import is_empty, link_tree
 
 _COPY: Final = "_copy-"
 _PART: Final = "_part"

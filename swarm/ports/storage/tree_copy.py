@@ -5,37 +5,42 @@ only files that may have changed. A file that was renamed travels as its new nam
 names, all at once when they stop. The receiver changes its copy in place. A copy is whole when `Receiver.number` is that of
 the pass; what a broken pass left is begun again from nothing.
 
-A file counts as unchanged if its times are those that it had before it was read. Writes through a memory map set them only
-when the kernel has written the page back since, so the sender has that done first (`fsync`), and does not believe times that are
-as young as the pass.
+A file counts as unchanged if it is the same one, with the times that it had before it was read. Writes through a memory map set
+them only when the kernel has written the page back since, so the sender has that done first (`fsync`), and does not believe
+times that are as young as the pass.
 
 A pass of one moment is for programs that cannot be stopped, only paused. What has changed is read before an empty part comes, or
 kept as it is by the file system, if that can share the blocks of two files (XFS, btrfs).
 
 The format: lines of JSON, one for each file, directory or link, in an order in which each can be made. After that of a file come
-its blocks, each with a line of its own. What has no line in a pass is removed.
+its blocks, with a line for each row of them. Further names of a file come last. What has no line in a pass is removed. Spaces
+before a line say that the sender still reads.
 """
 
 from __future__ import annotations
 
-import base64
-import fcntl
 import json
 import os
-import shutil
 import stat
 import time
 from collections.abc import Generator, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import IO, Any, Final
 
 from attrs import define, field, frozen
 from xxhash import xxh3_128_digest as digest_of
 
-BLOCK_BYTES: Final = 16 << 10
+from swarm.ports.storage import tree_files
+from swarm.ports.storage.tree_files import Found, remove, walk
+
+BLOCK_BYTES: Final = 8 << 10
+"""A page of PostgreSQL."""
 DIGEST_BYTES: Final = 16
 PART_BYTES: Final = 256 << 10
 """The sender hands out its bytes in parts of about this size."""
+QUIET_BYTES: Final = 16 << 20
+"""It also hands out a part when it has read so much: between two parts, callers end a pause or a wait that takes too long."""
 YOUNG_NS: Final = 1_000_000_000
 """Changes less than this before a file was looked at may have the same times as later ones."""
 LINE_BYTES_MAX: Final = 1 << 20
@@ -44,8 +49,7 @@ FILES_SYNCED_MAX: Final = 200
 last pass."""
 CLONES_MAX: Final = 500
 """Files that a pass of one moment keeps open."""
-_FICLONE: Final = 0x40049409
-"""ioctl_ficlone(2); Python has no name for it."""
+_READ_BYTES: Final = 32 * BLOCK_BYTES
 _ZEROS: Final = digest_of(bytes(BLOCK_BYTES))
 
 
@@ -59,7 +63,7 @@ class _Sent:
 
     inode: int
     stamp: tuple[int, ...]
-    """Size and times; empty if they must not be believed."""
+    """Inode, size and times; empty if they must not be believed."""
     digests: bytes = field(repr=False)
 
 
@@ -83,78 +87,127 @@ class Sender:
         """
         known = self._files if have == self.number else None
         self._files, self.sent = None, 0
-        files: dict[str, _Sent] = {}
-        later: list[tuple[IO[bytes], int, dict[str, Any], bytes]] = []
-        number = time.time_ns()
-        out = bytearray(_line({"base": 0 if known is None else have, "number": number}))
-        known = known or {}
-        names = {sent.inode: name for name, sent in known.items()}
-        for path, info in _walk(self.root):
-            name = os.fsdecode(os.path.relpath(path, self.root)).encode(errors="surrogateescape").hex()
-            about: dict[str, Any] = {
-                "name": name, "mode": info.st_mode, "owner": [info.st_uid, info.st_gid], "time": info.st_mtime_ns,
-            }  # fmt: skip
-            try:
-                about["more"] = _attributes(path)
-                if stat.S_ISLNK(info.st_mode):
-                    about["link"] = os.fsencode(os.readlink(path)).hex()
-                elif stat.S_ISREG(info.st_mode):
-                    with path.open("rb", buffering=0) as opened:
-                        stamp = _stamp(opened, about, is_synced=not is_moment and not is_at_rest)
-                        before = known.get(name)
-                        former = names.get(info.st_ino, "") if before is None else ""
-                        if former in known and former not in files and not os.path.lexists(self.root / _name(former)):
-                            before, about["was"] = known.pop(former), former
-                        elif before is not None and stamp and before.stamp == stamp:
-                            files[name] = before
-                            out += _line(about | {"same": True})
-                            continue
-                        digests = b"" if before is None else before.digests
-                        clone = _clone(opened, path.parent) if is_moment and len(later) < CLONES_MAX else None
-                        if clone is not None:
-                            later.append((clone, info.st_ino, about, digests))
-                            continue
-                        found = yield from self._blocks(opened, about, digests, out)
-                        files[name] = _Sent(info.st_ino, () if is_moment or is_at_rest else stamp, found)
-                    continue
-                elif not stat.S_ISDIR(info.st_mode):
-                    continue  # sockets and pipes belong to processes
-            except FileNotFoundError:
-                continue  # removed just now
-            out += _line(about)
-        try:
+        number, work = time.time_ns(), _Pass(self, known or {}, is_moment, is_moment or is_at_rest)
+        work.out += _line({"base": 0 if known is None else have, "number": number})
+        with closing(work), closing(walk(self.root)) as tree:
+            for found in tree:
+                yield from work.look_at(found)
+                yield from work.due()
             if is_moment:
-                yield bytes(out)
+                yield work.part()
                 yield b""
-                out.clear()
-            for clone, inode, about, digests in later:
-                files[about["name"]] = _Sent(inode, (), (yield from self._blocks(clone, about, digests, out)))
-        finally:
-            for clone, *_ in later:
-                clone.close()
-        self.number, self._files = number, files
-        yield bytes(out + _line({"end": True}))
+            yield from work.rest()
+        self.number, self._files = number, work.files
+        yield bytes(work.out + _line({"end": True}))
 
-    def _blocks(
-        self, opened: IO[bytes], about: dict[str, Any], before: bytes, out: bytearray
-    ) -> Generator[bytes, None, bytes]:
+
+class _Pass:
+    """One pass of a sender. `known` is what the receiver has before it, `files` what it has afterwards."""
+
+    def __init__(self, sender: Sender, known: dict[str, _Sent], is_moment: bool, is_awaited: bool) -> None:
+        self._sender, self._known, self._is_moment, self._is_awaited = sender, known, is_moment, is_awaited
+        self.files: dict[str, _Sent] = {}
+        self.out = bytearray()
+        self._read_bytes = 0
+        """Since the last part."""
+        self._names = {sent.inode: name for name, sent in known.items()}
+        self._is_folder: dict[str, bool] = {}
+        """Of all names so far."""
+        self._firsts: dict[tuple[int, int], str] = {}
+        """The first name of each file that has several."""
+        self._twins: list[tuple[str, str, dict[str, Any]]] = []
+        self._clones: list[tuple[str, IO[bytes], int, dict[str, Any], bytes]] = []
+
+    def look_at(self, found: Found) -> Iterator[bytes]:
+        """Send a file, directory or link. Sockets, pipes and devices belong to processes and machines."""
+        info = found.info
+        about: dict[str, Any] = {
+            "name": _encoded(found.name), "mode": info.st_mode, "owner": [info.st_uid, info.st_gid],
+            "time": info.st_mtime_ns, "more": tree_files.attributes(found.place, follow=True),
+        }  # fmt: skip
+        if stat.S_ISLNK(info.st_mode):
+            self.out += _line(about | {"link": _encoded(os.readlink("", dir_fd=found.descriptor))})
+        elif stat.S_ISDIR(info.st_mode):
+            self.out += _line(about)
+        elif stat.S_ISREG(info.st_mode):
+            first = self._firsts.setdefault((info.st_dev, info.st_ino), found.name) if info.st_nlink > 1 else found.name
+            if first == found.name:
+                with open(found.place, "rb") as opened:
+                    yield from self._file(found.name, info.st_ino, opened, about)
+            else:
+                self._twins.append((found.name, first, about))
+        self._is_folder[found.name] = stat.S_ISDIR(info.st_mode)
+
+    def _file(self, name: str, inode: int, opened: IO[bytes], about: dict[str, Any]) -> Iterator[bytes]:
+        stamp, before = _stamp(opened, about, is_synced=not self._is_awaited), self._known.get(name)
+        if before is None and self._has_left(former := self._names.get(inode, "")):
+            before, about["was"] = self._known.pop(former), _encoded(former)
+        elif before is not None and stamp and before.stamp == stamp:
+            self.files[name] = before
+            self.out += _line(about | {"same": True})
+            return
+        digests = b"" if before is None else before.digests
+        may_wait = self._is_moment and len(self._clones) < CLONES_MAX and about["size"] >= PART_BYTES
+        if may_wait and (clone := tree_files.clone(opened, self._sender.root)) is not None:
+            self._clones.append((name, clone, inode, about, digests))
+            return
+        digests = yield from self._blocks(opened, about, digests)
+        self.files[name] = _Sent(inode, () if self._is_awaited else stamp, digests)
+
+    def _has_left(self, name: str) -> bool:
+        """Whether no file has this name here any more, and the receiver still has the one that had it."""
+        if name not in self._known or name in self._is_folder or os.path.lexists(self._sender.root / name):
+            return False
+        return all(self._is_folder.get(str(folder), True) for folder in Path(name).parents)
+
+    def _blocks(self, opened: IO[bytes], about: dict[str, Any], before: bytes) -> Generator[bytes, None, bytes]:
         """Send the blocks of a file whose digests are not those from before. Returns the digests."""
-        out += _line(about)
+        self.out += _line(about)
         digests, size = bytearray(), 0
-        while data := opened.read(BLOCK_BYTES):
-            while len(data) < BLOCK_BYTES and (more := opened.read(BLOCK_BYTES - len(data))):
-                data += more
-            digest = digest_of(data)
-            if digest != (before[len(digests) : len(digests) + DIGEST_BYTES] or _ZEROS):
-                out += _line({"at": size, "bytes": len(data)}) + data
-                self.sent += len(data)
-            digests += digest
+        # Only the last block may be short, also of a file that grows: a digest stands for its place.
+        while size % _READ_BYTES == 0 and (data := memoryview(opened.read(_READ_BYTES))):
+            rows: list[list[int]] = []
+            for at in range(0, len(data), BLOCK_BYTES):
+                digest = digest_of(data[at : at + BLOCK_BYTES])
+                if digest != (before[len(digests) : len(digests) + DIGEST_BYTES] or _ZEROS):
+                    if not rows or rows[-1][1] != at:
+                        rows.append([at, at])
+                    rows[-1][1] = min(at + BLOCK_BYTES, len(data))
+                digests += digest
+            for start, end in rows:
+                self.out += _line({"at": size + start, "bytes": end - start})
+                self.out += data[start:end]
+                self._sender.sent += end - start
             size += len(data)
-            if len(out) >= PART_BYTES:
-                yield bytes(out)
-                out.clear()
-        out += _line({"size": size})
+            self._read_bytes += len(data)
+            yield from self.due()
+        self.out += _line({"size": size})
         return bytes(digests)
+
+    def rest(self) -> Iterator[bytes]:
+        """Send what the file system has kept, and further names of files."""
+        for name, clone, inode, about, digests in self._clones:
+            self.files[name] = _Sent(inode, (), (yield from self._blocks(clone, about, digests)))
+        for name, first, about in self._twins:
+            self.files[name] = self.files[first]
+            self.out += _line(about | {"twin": _encoded(first)})
+            yield from self.due()
+
+    def due(self) -> Iterator[bytes]:
+        """The next part, if it is time for one."""
+        if len(self.out) >= PART_BYTES or self._read_bytes >= QUIET_BYTES:
+            yield self.part()
+
+    def part(self) -> bytes:
+        """What has not been handed out yet. Never empty."""
+        found, self._read_bytes = bytes(self.out) or b" ", 0
+        self.out.clear()
+        return found
+
+    def close(self) -> None:
+        """Let go of what the file system has kept."""
+        for _, clone, *_ in self._clones:
+            clone.close()
 
 
 def _stamp(opened: IO[bytes], about: dict[str, Any], *, is_synced: bool) -> tuple[int, ...]:
@@ -168,30 +221,14 @@ def _stamp(opened: IO[bytes], about: dict[str, Any], *, is_synced: bool) -> tupl
     info = os.fstat(opened.fileno())
     times = info.st_mtime_ns, info.st_ctime_ns
     about |= {"size": info.st_size, "time": info.st_mtime_ns}
-    return (info.st_size, *times) if max(times) < looked_at - YOUNG_NS else ()
-
-
-def _clone(opened: IO[bytes], folder: Path) -> IO[bytes] | None:
-    """A file without a name that shares the blocks of this one; None if it is small, or the file system cannot do that."""
-    if os.fstat(opened.fileno()).st_size < PART_BYTES:
-        return None
-    try:
-        made = os.fdopen(os.open(folder, os.O_RDWR | os.O_TMPFILE, 0o600), "r+b", buffering=0)
-    except OSError:
-        return None
-    try:
-        fcntl.ioctl(made.fileno(), _FICLONE, opened.fileno())
-    except OSError:
-        made.close()
-        return None
-    return made
+    return (info.st_ino, info.st_size, *times) if max(times) < looked_at - YOUNG_NS else ()
 
 
 @define
 class Receiver:
     """Makes the same directory here, in place."""
 
-    root: Path
+    root: Path = field(converter=tree_files.resolved)
     number: int = 0
     """That of the last complete pass. 0 if what is here is of no use."""
     _rest: bytearray = field(factory=bytearray)
@@ -247,7 +284,7 @@ class Receiver:
                 raise CopyBroken("the other node sends changes of another copy")
             self._next, self.number = entry["number"], 0
             if not entry["base"]:
-                empty(self.root)
+                tree_files.empty(self.root)
         elif "at" in entry:
             self._block = entry
         elif "name" in entry:
@@ -271,11 +308,14 @@ class Receiver:
         path, self._named[name] = self.root / name, entry
         if stat.S_ISDIR(entry["mode"]) and "size" not in entry:
             if not path.is_dir() or path.is_symlink():
-                _remove(path)
+                self._clear(path)
                 path.mkdir()
         elif "link" in entry:
-            _remove(path)
-            path.symlink_to(os.fsdecode(bytes.fromhex(entry["link"])))
+            if not path.is_symlink() or os.readlink(path) != _name(entry["link"]):
+                self._clear(path)
+                os.symlink(_name(entry["link"]), path)
+        elif "twin" in entry:
+            self._link(_name(entry["twin"]), path)
         elif entry.get("same"):
             if not path.is_file():
                 raise CopyBroken("a file is missing that was there")
@@ -283,10 +323,9 @@ class Receiver:
             if "was" in entry:
                 self._rename(_name(entry["was"]), path)
             if path.is_symlink() or not path.is_file():
-                _remove(path)
-                self._changed[path.parent] = None
-            elif path.stat().st_nlink > 1:  # an earlier copy has it, too
-                _part_from_others(path)
+                self._clear(path)
+            elif path.stat().st_nlink > 1:  # an earlier copy has it, too, or another name
+                tree_files.part_from_others(path)
                 self._changed |= dict.fromkeys((path, path.parent))
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
             self._file = os.fdopen(descriptor, "r+b", buffering=0)
@@ -295,37 +334,52 @@ class Receiver:
                 os.ftruncate(descriptor, entry["size"])
                 self._changed[path] = None
 
+    def _clear(self, path: Path) -> None:
+        """Make a name free."""
+        remove(path)
+        self._changed[path.parent] = None
+
+    def _link(self, first: str, path: Path) -> None:
+        """Give a file of this pass one more name."""
+        place = self.root / first
+        if first not in self._named or place.is_symlink() or not place.is_file():
+            raise CopyBroken("a file is missing that was there")
+        if path.is_symlink() or not path.is_file() or not path.samefile(place):
+            self._clear(path)
+            os.link(place, path)
+
     def _rename(self, former: str, path: Path) -> None:
         """Give a file of the last pass its new name."""
         place = self.root / former
-        if not place.parent.resolve().is_relative_to(self.root.resolve()):
+        if not place.parent.resolve().is_relative_to(self.root):
             raise CopyBroken("a name leads out of the copy")
         if former in self._named or not place.is_file():
             raise CopyBroken("a file is missing that was there")
-        beside = _free_name(path)
+        beside = tree_files.free_name(path)
         place.replace(beside)
-        _remove(path)  # a directory had the name
+        remove(path)  # a directory had the name
         beside.replace(path)
         self._changed |= dict.fromkeys((place.parent, path.parent))
 
     def _finish(self) -> None:
         """Remove what is no longer there, and set owners, modes and times, directories last."""
-        for path, _ in reversed(list(_walk(self.root))):
-            if os.path.relpath(path, self.root) not in self._named:
-                _remove(path)
+        if "." not in self._named:
+            raise CopyBroken("the copy ended early")
+        for name in reversed([found.name for found in walk(self.root) if found.name not in self._named]):
+            self._clear(self.root / name)
         for name, entry in reversed(self._named.items()):
             path = self.root / name
             os.chown(path, *entry["owner"], follow_symlinks=False)
             if "link" not in entry:
                 os.chmod(path, stat.S_IMODE(entry["mode"]))
-            _set_attributes(path, entry["more"])
+            tree_files.set_attributes(path, entry["more"])
             os.utime(path, ns=(entry["time"], entry["time"]), follow_symlinks=False)
         if len(self._changed) > FILES_SYNCED_MAX:
             os.sync()
         else:
             for path in (*self._changed, self.root):
                 if path.exists():  # else it has another name by now
-                    _sync(path)
+                    tree_files.sync(path)
         self.number, self.is_whole = self._next, True
 
 
@@ -334,82 +388,10 @@ def _name(encoded: str) -> str:
     return os.fsdecode(bytes.fromhex(encoded))
 
 
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _part_from_others(path: Path) -> None:
-    """Give a file with several names a content of its own under this one."""
-    own = _free_name(path)
-    shutil.copyfile(path, own)
-    own.replace(path)
-
-
-def _free_name(path: Path) -> Path:
-    """A path beside this one, where nothing is."""
-    found = path.with_name(path.name[:50] + ".part")
-    while os.path.lexists(found):
-        found = found.with_name(found.name + "_")
-    return found
-
-
-def link_tree(source: Path, target: Path) -> None:
-    """Make a directory with the same files as another one, each with one more name. Only a `Receiver` may change it."""
-    shutil.copytree(source, target, symlinks=True, copy_function=os.link)
-
-
-def empty(root: Path) -> None:
-    """Delete what is in a directory."""
-    for path in list(root.iterdir()):
-        _remove(path)
-
-
-def is_empty(root: Path) -> bool:
-    """Whether nothing is in a directory."""
-    return next(root.iterdir(), None) is None
+def _encoded(name: str) -> str:
+    """A path as it travels."""
+    return os.fsencode(name).hex()
 
 
 def _line(entry: dict[str, Any]) -> bytes:
     return json.dumps(entry, separators=(",", ":")).encode() + b"\n"
-
-
-def _walk(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """A directory comes before what is in it. What vanishes meanwhile is left out."""
-    try:
-        info = root.lstat()
-        yield root, info
-        inner = sorted(root.iterdir()) if stat.S_ISDIR(info.st_mode) else []
-    except FileNotFoundError:
-        return
-    for path in inner:
-        yield from _walk(path)
-
-
-def _remove(path: Path) -> None:
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink(missing_ok=True)
-
-
-def _attributes(path: Path) -> dict[str, str]:
-    """Access lists, capabilities and the like, where the file system has them."""
-    try:
-        names = os.listxattr(path, follow_symlinks=False)
-    except OSError:
-        return {}
-    return {name: base64.b64encode(os.getxattr(path, name, follow_symlinks=False)).decode() for name in names}
-
-
-def _set_attributes(path: Path, wanted: dict[str, str]) -> None:
-    present = _attributes(path)
-    for name in present.keys() - wanted.keys():
-        if not name.startswith("security.selinux"):
-            os.removexattr(path, name, follow_symlinks=False)
-    for name, value in wanted.items():
-        if present.get(name) != value and not name.startswith("security.selinux"):  # each machine labels its own
-            os.setxattr(path, name, base64.b64decode(value), follow_symlinks=False)

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import io
 import mmap
 import os
+import random
+import shutil
 import stat
+from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
+from typing import IO
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from swarm.ports.storage import tree_copy
-from swarm.ports.storage.tree_copy import BLOCK_BYTES, CopyBroken, Receiver, Sender
+from swarm.ports.storage import tree_copy, tree_files
+from swarm.ports.storage.tree_copy import BLOCK_BYTES, PART_BYTES, CopyBroken, Receiver, Sender
+from swarm.ports.storage.tree_files import link_tree
 
 
 def content(root: Path) -> dict[str, tuple[object, ...]]:
@@ -124,7 +131,7 @@ def test_a_file_with_a_new_name_does_not_travel_again(pair: tuple[Sender, Receiv
     os.link(sender.root / "logs" / "3", sender.root / "logs" / "6")
     copy(*pair)
     assert content(receiver.root) == content(sender.root)
-    assert sender.sent == (1 + 10 + 10) * BLOCK_BYTES + len("another one"), "1 has a successor, and 3 is still there"
+    assert sender.sent == (1 + 10) * BLOCK_BYTES + len("another one"), "1 has a successor, and 3 has two names"
     (sender.root / "old").rmdir()
     (sender.root / "logs" / "0").rename(sender.root / "old")
     copy(*pair)
@@ -209,3 +216,215 @@ def test_a_block_that_became_zeros_arrives_after_a_pass_that_never_left(pair: tu
     broken.close()
     copy(*pair)
     assert content(receiver.root) == content(sender.root)
+
+
+def test_files_of_one_size_and_time_whose_directories_change_places(
+    pair: tuple[Sender, Receiver], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Files that are written within one tick of the kernel's clock have the same times, and keep them when a directory moves."""
+    here = pair[0].root
+    for name in ("new", "old"):
+        (here / name).mkdir()
+        (here / name / "version").write_text(name)
+    fstat = os.fstat
+
+    def of_one_tick(descriptor: int) -> SimpleNamespace:
+        found = fstat(descriptor)
+        return SimpleNamespace(**{name: getattr(found, name) for name in dir(found) if name.startswith("st_")}
+                               | {"st_mtime_ns": 1, "st_ctime_ns": 1})  # fmt: skip
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fstat", of_one_tick)
+        copy(*pair)
+        for before, after in (("old", "spare"), ("new", "old"), ("spare", "new")):
+            (here / before).rename(here / after)
+        copy(*pair)
+    assert (pair[1].root / "old" / "version").read_text() == "new"
+
+
+@pytest.mark.parametrize("becomes", ["file", "link"])
+def test_a_file_leaves_a_directory_that_becomes_something_else(becomes: str, pair: tuple[Sender, Receiver]) -> None:
+    here = pair[0].root
+    for name in ("current", "other"):
+        (here / name).mkdir()
+        (here / name / "table").write_text(f"of {name}")
+    copy(*pair)
+    (here / "current" / "table").rename(here / "saved")
+    (here / "other" / "table").unlink()
+    (here / "current").rmdir()
+    if becomes == "link":
+        (here / "current").symlink_to("other")
+    else:
+        (here / "current").write_text("a file")
+    copy(*pair)
+    assert content(pair[1].root) == content(here)
+
+
+def test_a_file_that_grows_while_its_end_is_read(pair: tuple[Sender, Receiver]) -> None:
+    """What is read after a short block would not begin at a block's border, and its digests would be those of other places."""
+    sender, receiver = pair
+    path, size = sender.root / "log", PART_BYTES - 1
+    path.write_bytes(os.urandom(size))
+    receiver.begin()
+    for number, part in enumerate(sender.parts(0)):
+        receiver.write(part)
+        if not number:
+            with path.open("ab") as opened:
+                opened.write(bytes(BLOCK_BYTES) + b"x" * BLOCK_BYTES)
+    with path.open("r+b") as opened:
+        opened.seek(PART_BYTES)
+        opened.write(bytes(BLOCK_BYTES))
+    copy(*pair)
+    assert content(receiver.root) == content(sender.root)
+
+
+@pytest.mark.parametrize("what", ["file", "folder"])
+@pytest.mark.parametrize("becomes", ["file", "folder", "link"])
+def test_what_becomes_something_else_while_it_is_looked_at(
+    what: str, becomes: str, pair: tuple[Sender, Receiver], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The pass goes on, since the next one would begin from nothing, and takes nothing from outside."""
+    sender, receiver = pair
+    for root in (sender.root, tmp_path):
+        (root / "folder").mkdir()
+        for name in ("file", "folder/inner"):
+            (root / name).write_text("ours" if root == sender.root else "the machine's")
+    path, listxattr, is_done = sender.root / what, os.listxattr, False
+
+    def exchanged(looked_at: Path, *, follow_symlinks: bool) -> list[str]:
+        nonlocal is_done
+        if os.path.basename(os.path.realpath(looked_at)) == what and not is_done:
+            is_done = True
+            path.rename(tmp_path / "gone")
+            {"file": path.touch, "folder": path.mkdir, "link": lambda: path.symlink_to(tmp_path / what)}[becomes]()
+        return listxattr(looked_at, follow_symlinks=follow_symlinks)
+
+    monkeypatch.setattr(os, "listxattr", exchanged)
+    copy(*pair)
+    assert is_done and b"the machine's" not in [found[-1] for found in content(receiver.root).values()]
+    copy(*pair)
+    assert content(receiver.root) == content(sender.root)
+
+
+@pytest.mark.parametrize("files", [1, 8])
+def test_a_sender_that_finds_no_changes_is_not_silent(
+    files: int, pair: tuple[Sender, Receiver], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Between two parts, a pause is ended that takes too long, and a receiver gives up a source that says nothing."""
+    sender, receiver = pair
+    monkeypatch.setattr(tree_copy, "QUIET_BYTES", PART_BYTES)
+    monkeypatch.setattr(tree_copy, "YOUNG_NS", 1 << 62)
+    for number in range(files):
+        (sender.root / str(number)).write_bytes(os.urandom(8 * PART_BYTES // files))
+    copy(*pair)
+    parts = list(sender.parts(receiver.number))
+    assert len(parts) >= 8 and all(parts) and not sender.sent
+    receiver.begin()
+    receiver.write(b"".join(parts))
+    assert receiver.is_whole and content(receiver.root) == content(sender.root)
+
+
+def test_nor_one_that_finds_many_names(pair: tuple[Sender, Receiver], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tree_copy, "PART_BYTES", 1)
+    for number in range(8):
+        (pair[0].root / str(number)).mkdir()
+    assert len(list(pair[0].parts(0))) >= 8
+
+
+def test_holes_stay_in_a_file_that_an_earlier_copy_has_too(pair: tuple[Sender, Receiver], tmp_path: Path) -> None:
+    sender, receiver = pair
+    path, size = sender.root / "disk", 8 << 20
+    with path.open("wb") as opened:
+        opened.truncate(size)
+        opened.write(b"first")
+    copy(*pair)
+    before = (receiver.root / "disk").stat().st_blocks
+    link_tree(receiver.root, tmp_path / "earlier")
+    with path.open("r+b") as opened:
+        opened.write(b"later")
+    copy(*pair)
+    assert content(receiver.root) == content(sender.root)
+    assert (tmp_path / "earlier" / "disk").read_bytes() == b"first".ljust(size, b"\0")
+    assert 512 * ((receiver.root / "disk").stat().st_blocks - before) < size // 2
+
+
+def test_a_page_of_a_database_travels_alone(pair: tuple[Sender, Receiver]) -> None:
+    sender, page = pair[0], 8192
+    (sender.root / "table").write_bytes(os.urandom(100 * page))
+    copy(*pair)
+    with (sender.root / "table").open("r+b") as opened:
+        for number in (0, 31, 32, 33, 99):
+            opened.seek(number * page)
+            opened.write(os.urandom(page))
+    copy(*pair)
+    assert content(pair[1].root) == content(sender.root) and sender.sent == 5 * page
+
+
+def test_a_volume_whose_directory_is_a_link_to_another_disk(pair: tuple[Sender, Receiver], tmp_path: Path) -> None:
+    (pair[0].root / "table").write_text("data")
+    for name in ("here", "there"):
+        (tmp_path / f"to {name}").symlink_to(name)
+    copy(Sender(tmp_path / "to here"), Receiver(tmp_path / "to there"))
+    assert content(pair[1].root) == content(pair[0].root) and (tmp_path / "to there").is_symlink()
+
+
+def test_a_directory_that_is_gone_is_not_an_empty_one(pair: tuple[Sender, Receiver]) -> None:
+    (pair[0].root / "table").write_text("data")
+    copy(*pair)
+    shutil.rmtree(pair[0].root)
+    with pytest.raises(FileNotFoundError):
+        copy(*pair)
+    assert (pair[1].root / "table").read_text() == "data"
+
+
+def twins(root: Path) -> list[list[str]]:
+    """The names of each file."""
+    found: dict[int, list[str]] = {}
+    for path in sorted(root.rglob("*")):
+        if path.is_file() and not path.is_symlink():
+            found.setdefault(path.stat().st_ino, []).append(str(path.relative_to(root)))
+    return sorted(found.values())
+
+
+def shake(root: Path, draw: random.Random) -> None:
+    """One change of any kind, if it is possible."""
+    one, other = (root.joinpath(*draw.choices("abc", k=draw.choice((1, 1, 2, 2, 3)))) for _ in range(2))
+    what = draw.choice(("write", "write", "write", "cut", "rename", "rename", "folder", "link", "twin", "remove"))
+    with suppress(OSError):
+        if what in ("write", "cut"):
+            with os.fdopen(os.open(one, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW), "r+b") as opened:
+                opened.seek(draw.randrange(6) * BLOCK_BYTES // 2)
+                size = draw.choice((1, BLOCK_BYTES, 2 * BLOCK_BYTES, PART_BYTES))
+                opened.write(draw.choice((bytes(size), draw.randbytes(size)))) if what == "write" else opened.truncate()
+        elif what == "rename":
+            one.replace(other)
+        elif what == "twin" and not one.is_symlink():
+            os.link(one, other)
+        else:
+            tree_files.remove(one)
+            if what != "remove":
+                one.mkdir() if what == "folder" else one.symlink_to(other.name)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_whatever_becomes_of_names_each_copy_is_equal_and_the_one_before_stays(
+    seed: int, pair: tuple[Sender, Receiver], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def cloned(opened: IO[bytes], folder: Path) -> IO[bytes]:
+        return io.BytesIO(opened.read())
+
+    monkeypatch.setattr(tree_files, "clone", cloned)
+    draw, (sender, receiver) = random.Random(seed), pair
+    for number in range(12):
+        earlier, before = receiver.root, content(receiver.root)
+        if is_beside := draw.random() < 0.5:
+            receiver = Receiver(earlier.with_name(str(number)), receiver.number)
+            link_tree(earlier, receiver.root)
+        for _ in range(draw.randrange(15)):
+            shake(sender.root, draw)
+        receiver.begin()
+        parts = list(sender.parts(receiver.number, is_moment=is_beside))
+        receiver.write(b"".join(parts))
+        assert receiver.is_whole and parts.count(b"") == is_beside
+        assert content(receiver.root) == content(sender.root) and twins(receiver.root) == twins(sender.root)
+        assert not is_beside or content(earlier) == before

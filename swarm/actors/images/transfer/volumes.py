@@ -27,7 +27,8 @@ from swarm.http.messages import Answer, HttpRequest, Refusal, Response, header
 from swarm.model.states import MoveStep
 from swarm.ports import threads
 from swarm.ports.storage import disk
-from swarm.ports.storage.tree_copy import CopyBroken, Receiver, Sender, is_empty
+from swarm.ports.storage.tree_copy import CopyBroken, Receiver, Sender
+from swarm.ports.storage.tree_files import is_empty
 
 log = logging.getLogger("swarm.volumes")
 
