@@ -38,7 +38,10 @@ class EngineCalls:
                 data = await read(answer)
             except BadAnswer as error:
                 raise TemporaryError(f"the Docker Engine failed: {error}") from None
-            return json.loads(data) if data else None
+            try:
+                return json.loads(data) if data else None
+            except (ValueError, RecursionError):
+                raise TemporaryError(f"the Docker Engine answered {data[:80]!r}, which is not JSON") from None
         raise TemporaryError(f"the Docker Engine did not answer within {ANSWER_S:g} s")
 
     async def open(self, method: str, target: str, body: bytes = b"") -> Response:
@@ -101,7 +104,10 @@ class Hijacked:
             if not part or len(data) > HEAD_BYTES_MAX:
                 raise TemporaryError(CLOSED)
         self._head, _, self.early = data.partition(b"\r\n\r\n")
-        return int(self._head.split()[1])
+        try:
+            return int(self._head.split()[1])
+        except (IndexError, ValueError):
+            raise TemporaryError(f"the Docker Engine answered {self._head[:80]!r}, which is not HTTP") from None
 
     def header(self, name: str) -> str:
         """A header's value."""
