@@ -77,6 +77,13 @@ def words(text: str) -> tuple[str, ...]:
     return tuple(found)
 
 
+def shell_sign(text: str) -> str:
+    """The first operator of a shell that stands in a command without quotes or a backslash; empty for none."""
+    bare = " ".join(re.sub(r"\\.", " ", part["plain"] or "") for part in _PART_OF_WORD.finditer(text))
+    found = re.search("[;&|<>]{1,2}", bare)
+    return found[0] if found else ""
+
+
 def host(text: str) -> str:
     """An entry of a hosts file as `NAME:IP`, from `NAME:IP` or `NAME=IP`. An IPv6 address may stand in brackets."""
     name, _, address = text.replace("=", ":", 1).partition(":")

@@ -84,7 +84,9 @@ def told(case: Case, answer: Mapping[str, Any]) -> tuple[str, Difference | None]
     if isinstance(found, ComposeError):
         meant = [next((it for it in DIFFERENCES if re.search(it.ours, problem)), None) for problem in found.problems]
         return f"only swarm refuses it: {found.problems[0]}", meant[0] if None not in meant else None
-    again = ours(Case({**case.files, "answer": json.dumps(answer["model"]), ".env": ""}, ("answer",)))
+    again = ours(
+        Case({**case.files, "answer": json.dumps(answer["model"], ensure_ascii=False), ".env": ""}, ("answer",))
+    )
     if isinstance(again, ComposeError):
         return f"the answer cannot be read: {again.problems[0]}", None
     one, other = dict(_leaves(found)), dict(_leaves(again))

@@ -126,14 +126,16 @@ SECTIONS: dict[str, Section] = {
             Fate.IGNORED,
             container_name="each task has its own name, and others find the service by its key",
             expose="services on the same network reach all of each other's ports",
-            links="services on the same network find each other by name; for another name, set an alias there",
+            links="services on the same network find each other by name; for another name, set an alias there, and for "
+            "an order `depends_on`",
+            domainname="write the whole name as `hostname`",
+            device_cgroup_rules="tasks may use only what `devices` lists, unless they are `privileged`",
             pull_policy="a node pulls images that it does not have",
             develop="it is for development machines",
             attach="a stack runs in the background; swarm svc logs shows its output",
         ),
         **_refused("external_links", "connect both services to an external network", is_swarm_without=True),
         **_refused("volumes_from", "list the volumes in this service"),
-        **_refused("device_cgroup_rules", "list the devices in this service"),
         **_refused("mem_swappiness", "use memswap_limit to limit swap"),
         **_refused("cpu_count cpu_percent cpu_period cpu_quota cpu_shares cpuset", "use deploy.resources.limits.cpus"),
         **_refused("label_file", "use labels"),
@@ -144,7 +146,7 @@ SECTIONS: dict[str, Section] = {
             _NO_SUCH,
         ),
         **_refused("isolation", "Linux has one kind: write `default`", usual="default"),
-        **_refused("cgroup_parent cgroupns_mode domainname mac_address", _NO_SUCH, is_swarm_without=True),
+        **_refused("cgroup_parent cgroupns_mode mac_address", _NO_SUCH, is_swarm_without=True),
     },
     "services.NAME.x-autoscale": _works("", replicas="`2..10`", metrics="as `--autoscale-on` takes them"),
     "services.NAME.depends_on.SERVICE": _works(
@@ -229,7 +231,8 @@ SECTIONS: dict[str, Section] = {
         **_works(
             "external labels ipam internal attachable",
             name=_ONE_NAME,
-            driver_opts="`com.docker.network.driver.mtu`; `encrypted`: only nodes with WireGuard run its tasks",
+            driver_opts="`com.docker.network.driver.mtu`; `encrypted`: only nodes with WireGuard run its tasks; "
+            "`com.docker.network.bridge.name` is ignored",
             enable_ipv6="containers have [IPv6 addresses](networks.md#ipv6) too",
         ),
         **_all(Fate.DIFFERS, driver="`overlay`; with `bridge` the network spans all nodes too, with a warning"),

@@ -168,7 +168,12 @@ def _image(fields: Fields, key: str, scope: ComposeScope) -> str:
 
 def _words(place: Place) -> tuple[str, ...]:
     """The words of a command, which may be a list or a single text."""
-    return place.texts() if isinstance(place.value, list) else place.read(parse.words, tuple[str, ...]())
+    if isinstance(place.value, list):
+        return place.texts()
+    words = place.read(parse.words, tuple[str, ...]())
+    if words and (sign := parse.shell_sign(place.text())):
+        place.warn(f"no shell reads it, so the program gets {sign} as text; for a shell, write sh -c '...'")
+    return words
 
 
 def _environment(fields: Fields, scope: ComposeScope) -> tuple[str, ...]:

@@ -318,6 +318,8 @@ def _options(options: Place) -> tuple[int, bool]:
             mtu = place.number()
         elif name == "encrypted":
             is_encrypted = place.text("true").lower() != "false"
+        elif name == "com.docker.network.bridge.name":
+            place.warn("ignored: the cluster calls its bridges swarm-1, swarm-2 and so on")
         else:
             place.refuse(f"there is no such option; networks have {MTU_OPTION} and encrypted")
     return mtu, is_encrypted

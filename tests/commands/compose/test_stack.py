@@ -455,3 +455,25 @@ def test_a_limit_of_memory_and_swap_together_becomes_one_of_swap() -> None:
     assert service("mem_limit: 1g, memswap_limit: 3g").task.resources.swap_bytes == 2 << 30
     assert service("mem_limit: 1g, memswap_limit: 0").task.resources.swap_bytes is None
     assert "memory and swap together" in problems("mem_limit: 2g, memswap_limit: 1g")
+
+
+def warnings(text: str, rest: str = "") -> str:
+    return "\n".join(stack_of(f"services: {{web: {{image: nginx, {text}}}}}\n{rest}").warnings)
+
+
+@pytest.mark.parametrize("key", ["command", "entrypoint"])
+def test_a_sign_of_the_shell_in_a_command_is_told(key: str) -> None:
+    """Docker Compose cuts the command there, and `docker stack deploy` does not."""
+    for command, sign in (("a && b", "&&"), ("a x>y", ">"), ("a;b", ";"), ('a "b" | c', "|"), ("a <b", "<")):
+        assert f"{key}: no shell reads it, so the program gets {sign} as text" in warnings(f"{key}: '{command}'")
+    for quiet in ("'sh -c \"a && b\"'", "\"a '|'\"", r"'find -exec a \;'", "[a, '&&', b]"):
+        assert warnings(f"{key}: {quiet}") == ""
+    assert container("command: a && b").args == ("a", "&&", "b")
+
+
+def test_what_docker_swarm_ignores_and_no_task_needs_is_a_warning() -> None:
+    assert "domainname: ignored" in warnings("domainname: example.org")
+    assert "device_cgroup_rules: ignored" in warnings("device_cgroup_rules: ['c 189:* rwm']")
+    named = "networks: {a: {driver_opts: {com.docker.network.bridge.name: br0}}}"
+    assert "bridge.name: ignored" in warnings("networks: [a]", named)
+    assert "no such option" in problems("networks: [a]", named.replace("name: br0", "enable_icc: 'false'"))
