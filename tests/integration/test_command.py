@@ -189,8 +189,9 @@ def test_a_manager_that_cannot_be_reached_is_exit_code_4_detached_or_not(shared:
 
 
 def test_the_printed_join_command_works_and_a_typed_token_gets_a_warning(shared: LocalCluster) -> None:
-    shown = shared.run("token", "worker", node="m")
-    line = next(line.strip() for line in shown.splitlines() if "swarm join" in line)
+    shown = shared.attempt("token", "worker", node="m")
+    assert "own machine reaches 127.0.0.1:" in shown.stderr and "--advertise" in shown.stderr
+    line = next(line.strip() for line in shown.stdout.splitlines() if "swarm join" in line)
     assert line.startswith("SWARM_TOKEN=SWARM-1-") and "--token" not in line
     token, address = line.partition("=")[2].split()[0], line.split()[-2]
     assert line.endswith(" --detach")

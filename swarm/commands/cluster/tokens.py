@@ -16,6 +16,8 @@ from swarm.wire.messages.tokens import CreateToken, LimitedTokenView, ListTokens
 
 EXPIRES_S: Final = 86400.0
 """Seconds that a token with a limit of uses lasts, unless the operator says otherwise."""
+LOOPBACKS: Final = ("127.", "localhost:", "[::1]:")
+"""How addresses begin that no other machine reaches."""
 
 
 def show(context: Context, role: Role, rotate: bool, uses: int | None, expires: str | None) -> None:
@@ -30,7 +32,7 @@ def show(context: Context, role: Role, rotate: bool, uses: int | None, expires: 
     view = context.ask(GetToken(role, rotate=rotate))
     if rotate:
         output.note("the old token no longer works; nodes that have joined stay")
-    context.show(view, [view.token], lambda: output.print_lines(_instructions(role, view.token, view.address)))
+    context.show(view, [view.token], lambda: _print_instructions(role, view.token, view.address))
 
 
 def _create(context: Context, role: Role, uses: int | None, expires: str | None) -> None:
@@ -41,17 +43,19 @@ def _create(context: Context, role: Role, uses: int | None, expires: str | None)
     made = context.ask(CreateToken(role, expires_s, uses))
     machines = "any number of machines" if uses is None else output.counted(uses, "machine")
     output.note(f"valid for {machines} until {output.time(made.limits.expires_at)}; it will not be shown again")
-    context.show(made, [made.token], lambda: output.print_lines(_instructions(role, made.token, made.address)))
+    context.show(made, [made.token], lambda: _print_instructions(role, made.token, made.address))
 
 
-def _instructions(role: Role, token: str, address: str) -> list[str]:
-    """Instructions with a command that hides the token from process lists: only its own user can read a process's
+def _print_instructions(role: Role, token: str, address: str) -> None:
+    """Print a command that hides the token from process lists: only its own user can read a process's
     environment."""
-    return [
-        f"To add a {role.name.lower()}, run this on the new machine:",
-        "",
-        f"    SWARM_TOKEN={token} swarm join {address} --detach",
-    ]
+    command = f"SWARM_TOKEN={token} swarm join {address} --detach"
+    output.print_lines([f"To add a {role.name.lower()}, run this on the new machine:", "", f"    {command}"])
+    if address.startswith(LOOPBACKS):
+        output.note(
+            f"note: only the manager's own machine reaches {address}; for other machines, start the manager again "
+            "with --listen and --advertise at an address that they reach"
+        )
 
 
 def list_tokens(context: Context, now: float) -> None:
