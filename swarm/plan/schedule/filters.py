@@ -63,7 +63,7 @@ _SUMMARIES: Mapping[Filter, str] = {
     Filter.READY: "{nodes} not available for new tasks",
     Filter.CONSTRAINTS: "constraints not met on {nodes}",
     Filter.PLATFORM: "platform not supported on {nodes}",
-    Filter.RUNTIME: "no executor for this kind of task on {nodes}",
+    Filter.RUNTIME: "{tasks} cannot run on {nodes}",
     Filter.PLUGINS: "plugin missing on {nodes}",
     Filter.ADDRESSES: "addresses yet to be assigned to {nodes}",
     Filter.NETWORKS: "networks of the cluster not available on {nodes}",
@@ -242,11 +242,16 @@ def blocked_in_sum(
         Blocked(
             filter=name.label,
             nodes=count,
-            text=_SUMMARIES[name].format(nodes=nodes_in_words(count), resources=_reserved(need)),
+            text=_SUMMARIES[name].format(nodes=nodes_in_words(count), resources=_reserved(need), tasks=_kind(need)),
             examples=tuple(nsmallest(EXAMPLES_MAX, nodes.get(name, ()))),
         )
         for name, count in ordered
     )
+
+
+def _kind(need: Need) -> str:
+    """What such tasks are called."""
+    return {"docker": "containers", "process": "processes"}.get(need.runtime, f"{need.runtime} tasks")
 
 
 def _reserved(need: Need) -> str:

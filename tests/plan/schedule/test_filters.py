@@ -212,7 +212,7 @@ def test_a_task_goes_only_where_its_runtime_is_and_never_to_a_node_that_tells_no
     world.service("web", image="nginx")
     (id,) = world.tasks("web", 1)
     world.run()
-    assert world.error(id) == "no suitable node (no executor for this kind of task on 2 nodes)"
+    assert world.error(id) == "no suitable node (containers cannot run on 2 nodes)"
     world.node("docker", executors=("docker", "process"))
     world.run()
     assert world.where(id) == "docker"
