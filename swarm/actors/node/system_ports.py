@@ -12,7 +12,6 @@ from typing import cast
 import trio
 
 from swarm.actors.context import NodeNet
-from swarm.actors.images.transfer.client import TransferProcess
 from swarm.actors.networks.messages import NameServer
 from swarm.actors.networks.resolver import Resolver
 from swarm.executors.abilities import SharesImages
@@ -38,7 +37,6 @@ from swarm.ports.packets.wireguard import TunnelDevices, WireGuard
 from swarm.ports.storage.disk import give_to, make_directory, set_mode
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.paths import CONTAINERS_SOCKET
-from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir, open_state_dir
 from swarm.ports.storage.task_files import DiskTaskFiles, TaskFiles, task_file_roots
@@ -131,6 +129,8 @@ class SystemPorts:
 
     def log_store(self, state: StateDir, data_key: bytes, older_keys: Sequence[bytes] = ()) -> LogStore:
         """A log in SQLite, in `raft/`."""
+        from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore  # only managers have a log
+
         return SqliteLogStore(state.path("raft"), data_key, self.entropy, older_keys)
 
     def task_store(self, state: StateDir) -> TaskStore:
@@ -177,6 +177,8 @@ class SystemPorts:
 
     def image_mover(self, executor: SharesImages, state: StateDir) -> ImageMover:
         """A process of its own."""
+        from swarm.actors.images.transfer.client import TransferProcess  # only nodes with an engine have one
+
         return TransferProcess(executor.engine_socket, state.path("images"))
 
     def volume_drivers(self, state: StateDir) -> VolumeDrivers:
