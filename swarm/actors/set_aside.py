@@ -9,7 +9,7 @@ import logging
 
 from attrs import define, field
 
-LOG = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
 ERROR_LENGTH_MAX = 200
 """Characters shown of a bug's text, which may contain everything that a user typed."""
@@ -29,7 +29,7 @@ class SetAside:
     def note(self, planner: str, id: str, bug: BaseException | None) -> None:
         """Note that `planner` skips the object because of `bug`; None means that it plans for it again."""
         if bug is not None:
-            LOG.error("%s: hit a bug in %s, and sets it aside until it changes", planner, id, exc_info=bug)
+            log.error("%s: hit a bug in %s, and sets it aside until it changes", planner, id, exc_info=bug)
             self._why.setdefault(id, {})[planner] = in_words(bug)
             return
         planners = self._why.get(id, {})

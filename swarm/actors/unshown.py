@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from swarm.actors.set_aside import in_words
 
 T = TypeVar("T")
-LOG = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
 LOGGED_MAX: Final = 1_000
 """Objects of which it is remembered that they were logged. Others are logged again."""
@@ -30,5 +30,5 @@ def shown(id: str, show: Callable[[], T], instead: Callable[[str], T]) -> T:
 @lru_cache(maxsize=LOGGED_MAX)
 def _logged(id: str, bug: str) -> str:
     """The reason, which is logged with the traceback at the first time."""
-    LOG.error("%s cannot be shown, and lists leave it out: %s", id, bug, exc_info=True)
+    log.error("%s cannot be shown, and lists leave it out: %s", id, bug, exc_info=True)
     return f"cannot be shown: a bug in swarm ({bug}); the managers' logs have the details"

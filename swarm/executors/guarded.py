@@ -22,7 +22,7 @@ from swarm.model.specs import NodeDescription
 
 T = TypeVar("T")
 
-LOG = logging.getLogger("swarm.agent")
+log = logging.getLogger("swarm.agent")
 
 RUN_AGAIN_S = 5.0
 """Seconds before an executor's own work is started again after a bug."""
@@ -45,7 +45,7 @@ async def end(executor: Executor, workload: Workload) -> None:
     except TemporaryError:
         raise
     except Exception as bug:
-        LOG.info("task %s is deleted, because it cannot be stopped otherwise: %r", workload.task_id, bug)
+        log.info("task %s is deleted, because it cannot be stopped otherwise: %r", workload.task_id, bug)
         await executor.discard(workload.task_id)
 
 
@@ -126,7 +126,7 @@ class GuardedExecutor:
         except Exception as bug:
             if repr(bug) not in self._logged and len(self._logged) < BUGS_MAX:
                 self._logged.add(repr(bug))
-                LOG.error("a bug in the executor %s", self.kind, exc_info=bug)
+                log.error("a bug in the executor %s", self.kind, exc_info=bug)
             raise failure_of(self.kind, bug) from None
 
 

@@ -64,7 +64,7 @@ from swarm.runtime import (
 from swarm.wire.messages.dispatcher import Assignments, LeaveNode, NodeHeartbeat, SessionChanged
 from swarm.wire.messages.node import ReadLogs, TaskLogLine
 
-LOG = logging.getLogger("swarm.agent")
+log = logging.getLogger("swarm.agent")
 
 ASK_TIMEOUT_S = 10.0
 RECORD_RETRY_S = 1.0
@@ -193,17 +193,17 @@ class Agent(EnteredAgent):
         self._files.session = self._strays.session = self._networks.session = self._usage.session = message
         self._leases.session = message
         self._waiting = self._refused = ""
-        LOG.info("registered with the dispatcher through manager %s", message.manager)
+        log.info("registered with the dispatcher through manager %s", message.manager)
 
     @on(SessionDown)
     async def session_down(self, message: SessionDown, turn: Turn[None]) -> None:
         """Note the end of the session. Running tasks are not affected."""
         if message.why != self._waiting:
-            LOG.info("no session with a dispatcher: %s", message.why)
+            log.info("no session with a dispatcher: %s", message.why)
         self._waiting = message.why
         self._refused = message.why if message.denied else self._refused
         if message.is_copy:
-            LOG.error("%s", message.why)
+            log.error("%s", message.why)
             await self._node.tell(StateIsCopy())
         session, self._session, self._number = self._session, None, 0
         self._files.session = self._strays.session = self._networks.session = self._usage.session = None
@@ -249,7 +249,7 @@ class Agent(EnteredAgent):
         try:
             await self._tasks.take(assignments)
         except SwarmError as error:  # nothing was done: the next session sends it again
-            LOG.error("could not apply the assignments: %s", error.text)
+            log.error("could not apply the assignments: %s", error.text)
             self._reopen(error.text)
             return
         self._sequence = assignments.sequence
@@ -294,7 +294,7 @@ class Agent(EnteredAgent):
 
     # --- the record ------------------------------------------------------------------------------------------------
     def _fell_behind(self) -> None:
-        LOG.error("%s", self._tasks.unable)
+        log.error("%s", self._tasks.unable)
         self._describer.take_tasks(False)
         self.after(RECORD_RETRY_S, self._record_again)
 
@@ -304,7 +304,7 @@ class Agent(EnteredAgent):
         if self._tasks.unable:
             self.after(RECORD_RETRY_S, self._record_again)
         else:
-            LOG.info("this node takes new tasks again")
+            log.info("this node takes new tasks again")
             self._describer.take_tasks(True)
 
     def _discard_leftovers(self, keeper: Executor | FileKeeper, ids: frozenset[TaskId]) -> None:

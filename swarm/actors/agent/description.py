@@ -19,7 +19,7 @@ from swarm.model.specs import NodeDescription, Platform
 from swarm.plan.nodes import offers
 from swarm.plan.nodes.runtimes import silence_note
 
-LOG = logging.getLogger("swarm.agent")
+log = logging.getLogger("swarm.agent")
 
 TIMEOUT_S = 5.0
 """An executor that does not describe itself within this time counts as silent."""
@@ -115,9 +115,9 @@ class Describer:
         """Log each change once."""
         for kind, why in silent.items():
             if self._silent.get(kind) != why:
-                LOG.info("%s", silence_note(kind, why))
+                log.info("%s", silence_note(kind, why))
         for kind in self._silent.keys() - silent.keys():
-            LOG.info("%s tasks can be placed here again", kind)
+            log.info("%s tasks can be placed here again", kind)
 
 
 def completed(now: NodeDescription, before: NodeDescription) -> NodeDescription:

@@ -27,7 +27,7 @@ from swarm.wire.messages.dispatcher import ManagerAddress
 R = TypeVar("R")
 T = TypeVar("T")
 
-LOG = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
 DIAL_TIMEOUT_S = 5.0
 SILENT_S = 45.0
@@ -271,7 +271,7 @@ class Managers:
             except (trio.EndOfChannel, trio.TooSlowError):
                 pass  # it leads no more
             except SwarmError as error:
-                LOG.debug("no leader tells anything of %s: %s", to, error.text)
+                log.debug("no leader tells anything of %s: %s", to, error.text)
             left()
             await trio.sleep(FOLLOW_AGAIN_S)
 

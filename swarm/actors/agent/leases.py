@@ -18,7 +18,7 @@ from swarm.plan.nodes.leases import LEASE_S, RENEW_S
 from swarm.runtime import SwarmError
 from swarm.wire.messages.usage import RenewLease
 
-LOG = logging.getLogger("swarm.agent")
+log = logging.getLogger("swarm.agent")
 
 START_S: Final = 8.0
 """Seconds that must be left of a lease when a task starts. A renewal brings twice as much."""
@@ -93,7 +93,7 @@ class LeaseKeeper:
         try:
             await session.dispatcher.ask(RenewLease(session.session_id), timeout_s=RENEW_S)
         except SwarmError as error:
-            LOG.info("the leases of %d tasks were not renewed: %s", len(asked), error.text)
+            log.info("the leases of %d tasks were not renewed: %s", len(asked), error.text)
             return False
         async with trio.open_nursery() as nursery:
             for workload, at in asked:
@@ -119,7 +119,7 @@ class LeaseKeeper:
         except ExecutorError as error:
             self._refused[id] = error
             if id in self._until:  # one that waits for its start says so itself
-                LOG.warning("task %s has no new lease: %s", id, error)
+                log.warning("task %s has no new lease: %s", id, error)
         self._changed.set()
         self._changed = trio.Event()
 

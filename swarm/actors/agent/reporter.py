@@ -22,7 +22,7 @@ from swarm.runtime import Actor, ErrorCode, Message, Ref, Request, SwarmError, T
 from swarm.runtime.backoff import growing_pause_s
 from swarm.wire.messages.dispatcher import ReportStatus, TaskReport
 
-LOG = logging.getLogger("swarm.reporter")
+log = logging.getLogger("swarm.reporter")
 
 REPORTS_MAX = 1000
 """Statuses in one report: about 200 KiB, which fits into one proposal."""
@@ -124,7 +124,7 @@ class Reporter(Actor):
         try:
             await self._store.record({id: self.newest[id] for id in self._unrecorded})
         except SwarmError as error:
-            LOG.warning("%d statuses are not recorded: %s", len(self._unrecorded), error.text)
+            log.warning("%d statuses are not recorded: %s", len(self._unrecorded), error.text)
 
     # --- turns -----------------------------------------------------------------------------------------------------
     @on(StatusChanged)
@@ -189,7 +189,7 @@ class Reporter(Actor):
             self._failures += 1
             self._due = True
             pause = growing_pause_s(RETRY_S, RETRY_S_MAX, self._failures)
-            LOG.info("%s; retrying within %g s", done.failed, pause)
+            log.info("%s; retrying within %g s", done.failed, pause)
             self._working = True
             self.after(self._entropy.uniform(pause / 2, pause), self._go_on, _Done())
         elif self._due:
@@ -246,7 +246,7 @@ class Reporter(Actor):
             return evolve(done, failed=f"{len(reports)} statuses were not accepted: {error.text}")
         if len(reports) > 1:
             return evolve(done, refused=True)
-        LOG.error("dropping the status of task %s: the managers refuse it: %s", reports[0].task_id, error.text)
+        log.error("dropping the status of task %s: the managers refuse it: %s", reports[0].task_id, error.text)
         return evolve(done, accepted=reports)
 
 

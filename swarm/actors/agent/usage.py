@@ -30,7 +30,7 @@ from swarm.plan.autoscale import PERIOD_S
 from swarm.runtime import SwarmError
 from swarm.wire.messages.usage import ReportUsage, ToMeasure
 
-LOG = logging.getLogger("swarm.agent")
+log = logging.getLogger("swarm.agent")
 
 ANSWER_S: Final = 2.0
 """Seconds that a command or page has for its number: less than `PERIOD_S`, so that answers do not pile up."""
@@ -81,7 +81,7 @@ class UsageKeeper:
         try:
             await session.dispatcher.ask(ReportUsage(session.session_id, usages), timeout_s=REPORT_S)
         except SwarmError as error:
-            LOG.debug("the tasks' usage was not reported: %s", error.text)
+            log.debug("the tasks' usage was not reported: %s", error.text)
 
     async def _measure(self) -> tuple[TaskUsage, ...]:
         metrics = {one.service_id: one.metrics for one in self._wanted}
@@ -142,7 +142,7 @@ class UsageKeeper:
                     text = await self._said(task.workload, metric.source)
             return number_in(text)
         except (ExecutorError, BadAnswer, OSError, ValueError, trio.TooSlowError, trio.BrokenResourceError) as error:
-            LOG.debug("task %s gives no answer to %s: %s", task.workload.task_id, metric.source, error)
+            log.debug("task %s gives no answer to %s: %s", task.workload.task_id, metric.source, error)
             return None
 
     async def _said(self, workload: Workload, command: str) -> str:
@@ -160,7 +160,7 @@ async def _consumption(executor: GuardedExecutor, workloads: list[Workload]) -> 
     try:
         return await executor.guarded(measuring.consumption(workloads))
     except ExecutorError as error:
-        LOG.debug("the %s tasks cannot be measured now: %s", executor.kind, error)
+        log.debug("the %s tasks cannot be measured now: %s", executor.kind, error)
         return {}
 
 

@@ -35,7 +35,7 @@ from swarm.wire.messages.dispatcher import (
 )
 from swarm.wire.messages.usage import ToMeasure
 
-LOG = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
 PUSHES_A_TURN: Final = 100
 """Sessions that get messages in one turn, so that it stays short."""
@@ -270,7 +270,7 @@ class Sessions:
         try:
             return self._tell(session, view)
         except Exception as bug:
-            LOG.error("cannot send node %s its tasks", session.node_id, exc_info=bug)
+            log.error("cannot send node %s its tasks", session.node_id, exc_info=bug)
             text = f"a bug on the managers keeps this node from getting its tasks: {in_words(bug)}"
             self.end(session.node_id, SwarmError(ErrorCode.UNAVAILABLE, text))
             return True

@@ -35,7 +35,7 @@ from swarm.runtime.cell import Call
 
 M = TypeVar("M")
 
-LOG = logging.getLogger("swarm.control_loop")
+log = logging.getLogger("swarm.control_loop")
 
 WATCH_WINDOW = 256
 """Batches that the store may be ahead. Beyond that everything is planned again, which costs about as much."""
@@ -173,7 +173,7 @@ class ControlLoop(Actor, Generic[M]):
         else:
             self._refusals += 1
             pause = growing_pause_s(REFUSAL_PAUSE_S, REFUSAL_PAUSE_S_MAX, self._refusals - REFUSALS_FREE)
-            LOG.warning("%s: refused %d times in a row, retrying in %g s", self._planner.name, self._refusals, pause)
+            log.warning("%s: refused %d times in a row, retrying in %g s", self._planner.name, self._refusals, pause)
             at = Instant(self._clock.now() + pause)
             for key in message.keys:
                 self._dirty.pop(key, None)
@@ -187,7 +187,7 @@ class ControlLoop(Actor, Generic[M]):
         """Stop planning. The leader scope will soon be closed."""
         if not self._halted:
             self._halted = True
-            LOG.info("%s: stops planning in term %d: %s", self._planner.name, self._term, message.why)
+            log.info("%s: stops planning in term %d: %s", self._planner.name, self._term, message.why)
 
     # --- a planner that fails --------------------------------------------------------------------------------------
     def _begin(self) -> None:
@@ -218,7 +218,7 @@ class ControlLoop(Actor, Generic[M]):
         if not ids:
             self._failures += 1
             pause_s = growing_pause_s(BUG_PAUSE_S, BUG_PAUSE_S_MAX, self._failures)
-            LOG.error("%s: hit a bug, restarting in %g s", name, pause_s, exc_info=cause)
+            log.error("%s: hit a bug, restarting in %g s", name, pause_s, exc_info=cause)
         for id in ids:
             if id not in self._suspects:
                 self._suspects.add(id)
@@ -319,7 +319,7 @@ class ControlLoop(Actor, Generic[M]):
         if call.error.code is ErrorCode.NOT_LEADER:
             return _Halted(call.error.text)
         # the term fences a repetition, so trying again is safe even if leadership was lost
-        LOG.info("%s: the outcome of a proposal is unknown: %r", self._planner.name, call.error)
+        log.info("%s: the outcome of a proposal is unknown: %r", self._planner.name, call.error)
         return _Answered(keys, None)
 
     # --- wakes -----------------------------------------------------------------------------------------------------

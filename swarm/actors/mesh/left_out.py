@@ -17,7 +17,7 @@ from swarm.model.states import Protocol
 from swarm.plan.mesh.entries import Backend, PortKey, PortMapping
 from swarm.ports.packets.data_plane import DataPlane
 
-LOG = logging.getLogger("swarm.mesh")
+log = logging.getLogger("swarm.mesh")
 
 TRY_S = 0.025
 """Pause between two tries to connect."""
@@ -47,7 +47,7 @@ class Claims:
         before, self.refused = self.refused, self._plane.reserve(wanted)
         for port in self.refused.keys() - before.keys():
             text = "this node does not answer at port %d/%s, which another program has: %s"
-            LOG.warning(text, port[1], port[0].value, self.refused[port])
+            log.warning(text, port[1], port[0].value, self.refused[port])
         changes = set(before.keys() ^ self.refused.keys())
         if changes:
             self._changed()

@@ -29,7 +29,7 @@ from swarm.runtime import Actor, Turn, on
 from swarm.runtime.backoff import growing_pause_s
 from swarm.runtime.reconciler import Operation, Reconciler, Retry
 
-LOG = logging.getLogger("swarm.mesh")
+log = logging.getLogger("swarm.mesh")
 
 GATHER_S = 0.03
 """Least time between two changes of the tables. The first change after a quiet time does not wait."""
@@ -234,7 +234,7 @@ class Mesh(Actor):
             self._checking = None
 
     def _report(self, problem: str) -> None:
-        LOG.warning("this node does not answer at the ports of all services for now: %s", problem)
+        log.warning("this node does not answer at the ports of all services for now: %s", problem)
 
     def _tell_problem(self, problem: str) -> None:
         """A node whose tables cannot be changed would lead clients to tasks that are gone, and nobody to new ones. So the
@@ -256,7 +256,7 @@ class Mesh(Actor):
     def _heed_check(self, is_whole: bool) -> None:
         """Rebuild everything if a part was removed, and reserve ports that other programs have released."""
         if not is_whole and not self._reconciler.is_busy and self._tables.are_known:
-            LOG.info("the rules or the device for published ports were removed from outside swarm; making them again")
+            log.info("the rules or the device for published ports were removed from outside swarm; making them again")
             self._tables.lost()
         self._claims.try_again()
         self._follow((), has_new_nodes=False)

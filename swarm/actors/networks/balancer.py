@@ -20,7 +20,7 @@ from swarm.ports.entropy import Entropy
 from swarm.runtime import Actor, Turn, on
 from swarm.runtime.reconciler import Operation, Reconciler, Retry
 
-LOG = logging.getLogger("swarm.networks")
+log = logging.getLogger("swarm.networks")
 
 GATHER_S = 0.03
 """Least time between two operations. The first change after a quiet time does not wait."""
@@ -102,7 +102,7 @@ class BalancerActor(Actor):
     def _report(self, network: str, problem: str) -> None:
         if self._served[network].wanted:
             text = "on network %s, names lead to the addresses of all tasks instead of the service's own: %s"
-            LOG.warning(text, network, problem)
+            log.warning(text, network, problem)
 
     def _ended(self, network: str, error: ExecutorError | None) -> None:
         """Make names resolve to the addresses that are served now."""

@@ -36,7 +36,7 @@ from swarm.runtime import Actor, ErrorCode, Later, Ref, SwarmError, Turn, on
 from swarm.runtime.backoff import growing_pause_s
 from swarm.runtime.reconciler import Operation, Reconciler, Retry
 
-LOG = logging.getLogger("swarm.networks")
+log = logging.getLogger("swarm.networks")
 
 RETRY_S = 0.5
 """First pause after a failure. It doubles up to `RETRY_S_MAX`; the actual pause is drawn between half and all of it."""
@@ -245,7 +245,7 @@ class NetworksActor(Actor):
     def _report(self, number: int, problem: str) -> None:
         place = self._parts[number].place
         if place is not None:
-            LOG.warning("network %s cannot be connected here for now: %s", place.name, problem)
+            log.warning("network %s cannot be connected here for now: %s", place.name, problem)
 
     def _ended(self, number: int, error: ExecutorError | None) -> None:
         """Serve the network's names once it is connected, and let its tasks know."""
@@ -292,5 +292,5 @@ class NetworksActor(Actor):
 
     def _remove_unused(self, numbers: frozenset[int]) -> None:
         for number in sorted(numbers - self._parts.keys()):
-            LOG.info("removing what is left of network number %d: no task of this node is on it", number)
+            log.info("removing what is left of network number %d: no task of this node is on it", number)
             self._part(number).reconciler.want()

@@ -16,7 +16,7 @@ from swarm.ports.storage.task_store import TaskStore
 from swarm.runtime import ErrorCode, Later, SwarmError
 from swarm.runtime.reconciler import Reconciler
 
-LOG = logging.getLogger("swarm.networks")
+log = logging.getLogger("swarm.networks")
 
 
 @define(eq=False)
@@ -116,7 +116,7 @@ class NetworkRecord:
                 [name for name, one in known.items() if one is None],
             )
         except SwarmError as error:
-            LOG.debug("could not save names to disk: %s", error.text)
+            log.debug("could not save names to disk: %s", error.text)
             for name in names:
                 self.changed(name)
 

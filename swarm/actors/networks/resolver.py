@@ -52,7 +52,7 @@ preferred."""
 UNKNOWN: Final = Asker(frozenset())
 """A container about which nothing is known: the machine's own settings apply to it."""
 
-LOG = logging.getLogger("swarm.agent")
+log = logging.getLogger("swarm.agent")
 
 
 class Resolver:
@@ -83,7 +83,7 @@ class Resolver:
                 except CannotListen as error:
                     failures += 1
                     if failures == TOLD_AFTER:
-                        LOG.warning("containers here cannot look up names on network %s: %s", place.name, error)
+                        log.warning("containers here cannot look up names on network %s: %s", place.name, error)
                     await trio.sleep(growing_pause_s(LISTEN_AGAIN_S, LISTEN_AGAIN_S_MAX, failures))
         finally:
             self._served.remove(place)

@@ -16,7 +16,7 @@ from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.files import StateDirError
 
-LOG = logging.getLogger("swarm.tunnel")
+log = logging.getLogger("swarm.tunnel")
 
 
 class NodeKeys:
@@ -51,7 +51,7 @@ class NodeKeys:
         if is_due(own, self.settings.generation, expiry_s if remotes else math.inf, now):
             own = (*own, self._new(own[-1].generation + 1))
         elif is_replaced(own, remotes, seen, self._quiet, expiry_s, now):
-            LOG.info("the key of this node's tunnels was replaced")
+            log.info("the key of this node's tunnels was replaced")
             own = own[-1:]
         if own != before and self._save(own):
             self.own = own
@@ -67,7 +67,7 @@ class NodeKeys:
         try:
             self._store.save_tunnel_keys(keys)
         except StateDirError as error:
-            LOG.warning("%s", error.text)
+            log.warning("%s", error.text)
             return False
         return True
 

@@ -39,7 +39,7 @@ from swarm.ports.storage.files import StateDirError
 from swarm.runtime import Actor, Turn, on
 from swarm.runtime.reconciler import Operation, Reconciler, Retry
 
-LOG = logging.getLogger("swarm.tunnel")
+log = logging.getLogger("swarm.tunnel")
 
 TRY_S: Final = 0.2
 """Seconds between looks while new keys are being tried."""
@@ -120,7 +120,7 @@ class Tunnel(Actor):
         except LinkError as error:
             underlay.why_not = str(error)
         if underlay.why_not:
-            LOG.info("packets to other nodes are not encrypted: %s", underlay.why_not)
+            log.info("packets to other nodes are not encrypted: %s", underlay.why_not)
             return
         self._now = _Task(open=self._store.tunnel_nodes())
         self._keys.load()
@@ -218,7 +218,7 @@ class Tunnel(Actor):
         return found
 
     def _report(self, problem: str) -> None:
-        LOG.warning("the tunnels to other nodes cannot be set up for now: %s", problem)
+        log.warning("the tunnels to other nodes cannot be set up for now: %s", problem)
 
     def _ended(self, outcome: tuple[Seen, _Task] | LinkError) -> None:
         """Publish which nodes are reached, and decide when to look again. If an operation fails twice in a row, ordinary
@@ -262,12 +262,12 @@ class Tunnel(Actor):
         try:
             await self._devices.answer()
         except LinkError as error:
-            LOG.warning("other nodes send to this one unencrypted where that is allowed: %s", error)
+            log.warning("other nodes send to this one unencrypted where that is allowed: %s", error)
 
     def _note_silent(self, silent: frozenset[str]) -> None:
         if silent - self._silent:
             hosts, ports = ", ".join(sorted(silent)), " and ".join(map(str, TUNNEL_PORTS))
-            LOG.info(
+            log.info(
                 "packets to %s are not encrypted: no answer inside a tunnel; the nodes are down, or a firewall closes "
                 "UDP ports %s or drops what comes out of %s",
                 hosts,

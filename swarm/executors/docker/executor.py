@@ -70,7 +70,7 @@ SECOND_RUN_LOOK_S = 0.5
 """Seconds after a container's start. By then, the code that waits for its task has noticed the start, and either waits
 again or has reported the end."""
 
-LOG = logging.getLogger("swarm.docker")
+log = logging.getLogger("swarm.docker")
 
 
 class DockerExecutor(Guarding):
@@ -283,7 +283,7 @@ class DockerExecutor(Guarding):
     async def _why_no_networks(self) -> str:
         why = await self._networks.why_not()
         if why != self._said:
-            LOG.info("containers can%s be on the cluster's networks here%s", "not" if why else "", why and f": {why}")
+            log.info("containers can%s be on the cluster's networks here%s", "not" if why else "", why and f": {why}")
         self._said = why
         return why
 
@@ -308,10 +308,10 @@ class DockerExecutor(Guarding):
                 and found["State"]["FinishedAt"] > found["Created"]
                 and not await self._engine.call(copied, is_read=True)
             ):
-                LOG.warning("container %s was started again after its task had ended: it is stopped", found["Name"])
+                log.warning("container %s was started again after its task had ended: it is stopped", found["Name"])
                 await self._engine.call(lambda api: api.stop(container))
         except ExecutorError as error:
-            LOG.info("container %s, which was started just now, cannot be looked at: %s", container, error)
+            log.info("container %s, which was started just now, cannot be looked at: %s", container, error)
 
     async def _pull(self, image: str, registry_auth: str) -> BroughtImage | None:
         return await self._images.pull(image, registry_auth, await self._home())

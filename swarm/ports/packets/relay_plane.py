@@ -17,7 +17,7 @@ from swarm.ports.packets.data_plane import MeshPlace
 from swarm.ports.packets.relay_process import RelayProcess
 from swarm.ports.packets.reservations import Place
 
-LOG = logging.getLogger("swarm.mesh")
+log = logging.getLogger("swarm.mesh")
 
 
 class RelayPlane:
@@ -88,4 +88,4 @@ class RelayPlane:
             before = self._refused
             self._refused = await self._relay.lead(relayed(self._place.me, self._place.hosts, self._content))
         for place in sorted(self._refused.keys() - before.keys()):
-            LOG.warning("this node does not answer at port %d/%s: %s", place[1], place[0], self._refused[place])
+            log.warning("this node does not answer at port %d/%s: %s", place[1], place[0], self._refused[place])

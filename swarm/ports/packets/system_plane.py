@@ -39,7 +39,7 @@ from swarm.ports.packets.relay_process import RelayProcess
 from swarm.ports.packets.reservations import Place, Reservations
 from swarm.ports.packets.rule_news import RuleNews
 
-LOG = logging.getLogger("swarm.mesh")
+log = logging.getLogger("swarm.mesh")
 
 _LOCK = "\0swarm-mesh"
 """An abstract socket. Only one process per network namespace can have it, and it disappears with that process."""
@@ -216,7 +216,7 @@ class SystemDataPlane:
         except LinkError as error:
             problem = str(error)
         if problem and problem != self._problem:
-            LOG.warning("other firewalls of this machine may keep clients from published ports: %s", problem)
+            log.warning("other firewalls of this machine may keep clients from published ports: %s", problem)
         self._problem = problem
 
     async def _relay_ipv6(self) -> None:

@@ -30,7 +30,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
 
-LOG = logging.getLogger("swarm.task_files")
+log = logging.getLogger("swarm.task_files")
 
 DIRECTORY_MODE, FILE_MODE = 0o700, 0o600
 WAY_MODE = 0o711
@@ -146,7 +146,7 @@ class DiskTaskFiles:
             except OSError as error:
                 why.append(f"{better} cannot be used ({error.strerror})")
         told = "; ".join(why) or "there is no memory file system for them"
-        LOG.warning("secrets and configs of tasks are written to the disk, %s: %s", root, told)
+        log.warning("secrets and configs of tasks are written to the disk, %s: %s", root, told)
         with suppress(OSError):  # writing there will report the error
             _make_own(root)
         return root

@@ -28,7 +28,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
 
-LOG = logging.getLogger("swarm.task_store")
+log = logging.getLogger("swarm.task_store")
 FILE_NAME = "tasks.db"
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS spec (key TEXT PRIMARY KEY, spec BLOB NOT NULL) WITHOUT ROWID;
@@ -169,7 +169,7 @@ class SqliteTaskStore:
     def _put_aside(self, error: Exception) -> None:
         self._close()
         aside = self._path.with_suffix(".damaged")
-        LOG.error(
+        log.error(
             "%s is damaged (%s): it is kept as %s. Tasks that it no longer has are adopted from the managers",
             self._path, error, aside,
         )  # fmt: skip

@@ -16,7 +16,7 @@ from swarm.ports.storage.volume_drivers import Place, VolumeDrivers
 from swarm.runtime import ErrorCode, Request, SwarmError
 from swarm.wire.messages import drivers as api
 
-LOG = logging.getLogger("swarm.volumes")
+log = logging.getLogger("swarm.volumes")
 
 R = TypeVar("R")
 
@@ -72,7 +72,7 @@ async def mount(drivers: VolumeDrivers, task: api.DriverTask, place: Place) -> N
             "but it mounted nothing that this node sees: run its container with --mount "
             f"type=bind,source={_above(place)},target={_above(place)},bind-propagation=rshared",
         )
-    LOG.info("volume %s is mounted", volume.id)
+    log.info("volume %s is mounted", volume.id)
 
 
 async def unmount(drivers: VolumeDrivers, place: Place) -> None:
@@ -85,7 +85,7 @@ async def unmount(drivers: VolumeDrivers, place: Place) -> None:
     if left := {place.stage, place.data} & set(drivers.mounted()):
         raise CallError("INTERNAL", f"it left {', '.join(sorted(left))} mounted")
     drivers.clear(place)
-    LOG.info("volume %s of %s is unmounted", place.handle, place.driver)
+    log.info("volume %s of %s is unmounted", place.handle, place.driver)
 
 
 async def _undo(drivers: VolumeDrivers, place: Place, method: str, **paths: Any) -> None:
@@ -128,7 +128,7 @@ class DriverCalls:
                 return  # a predecessor of this daemon may have begun it: the leader gives it up when it has surely ended
             answer = await self._made(task)
             if answer.code:
-                LOG.warning(
+                log.warning(
                     "volume %s: %s says %s: %s", task.volume.id, task.volume.spec.driver, answer.code, answer.text
                 )
             while True:
@@ -136,7 +136,7 @@ class DriverCalls:
                     await self._ask_leader(api.ReportDriverAnswer(task.volume.id, ticket, answer))
                     return
                 except SwarmError as error:
-                    LOG.info("no leader learns of volume %s: %s", task.volume.id, error.text)
+                    log.info("no leader learns of volume %s: %s", task.volume.id, error.text)
                     await trio.sleep(ASK_AGAIN_S)
 
     async def _may_begin(self, task: api.DriverTask, ticket: str) -> bool:

@@ -26,7 +26,7 @@ from swarm.model.ids import TaskId
 from swarm.runtime import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import FindGoneNodes, ForeignNode
 
-LOG = logging.getLogger("swarm.agent")
+log = logging.getLogger("swarm.agent")
 
 PERIOD_S = 60.0
 """Seconds between two looks, since a node may be removed at any time."""
@@ -74,14 +74,14 @@ class StrayKeeper:
             try:
                 for stray in await self._of_gone_nodes(await executor.strays()):
                     if stray.is_forsaken:
-                        LOG.warning(
+                        log.warning(
                             "stopping %s: its node %s is gone, and so is that node's state", stray.name, stray.node_id
                         )
                         await executor.end_stray(stray.task_id)
                     else:
                         spared.append(stray)
             except ExecutorError as error:
-                LOG.info("%s cannot list or stop tasks that other nodes left behind: %s", executor.kind, error)
+                log.info("%s cannot list or stop tasks that other nodes left behind: %s", executor.kind, error)
         self._report(spared)
 
     async def _of_gone_nodes(self, strays: tuple[Stray, ...]) -> list[Stray]:
@@ -101,7 +101,7 @@ class StrayKeeper:
             f"come back: {names}. If it does not, end them: `docker rm -f NAME` for a container, `kill` for a process"
         )
         if note and note != self.note:
-            LOG.warning("%s", note)
+            log.warning("%s", note)
         self.note = note or ""
 
 
@@ -114,16 +114,16 @@ async def tasks_kept_by(keeper: Executor | FileKeeper) -> frozenset[TaskId]:
         except ExecutorError as error:
             if reported != str(error):  # a machine without an engine would repeat it for as long as it runs
                 reported = str(error)
-                LOG.info("%s cannot list its tasks: %s", keeper.kind, reported)
+                log.info("%s cannot list its tasks: %s", keeper.kind, reported)
             await trio.sleep(RUNTIME_RETRY_S)
 
 
 async def discard(keeper: Executor | FileKeeper, id: TaskId) -> None:
     """Have the keeper delete what it holds of the task, and retry until it succeeds."""
-    LOG.info("removing what is left of task %s: it is not assigned to this node", id)
+    log.info("removing what is left of task %s: it is not assigned to this node", id)
     while True:
         try:
             return await keeper.discard(id)
         except ExecutorError as error:
-            LOG.warning("could not remove everything of task %s yet: %s", id, error)
+            log.warning("could not remove everything of task %s yet: %s", id, error)
             await trio.sleep(RUNTIME_RETRY_S)

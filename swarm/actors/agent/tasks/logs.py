@@ -22,7 +22,7 @@ from swarm.runtime import ErrorCode, Sink, SwarmError
 from swarm.wire.log_lines import with_text
 from swarm.wire.messages.node import TaskLogLine
 
-LOG = logging.getLogger("swarm.logs")
+log = logging.getLogger("swarm.logs")
 
 LAST_WORDS_S = 2.0
 """Seconds that readers have to receive the last output before the task is removed. A slower reader loses the end."""
@@ -108,10 +108,10 @@ class _Output:
         except trio.BrokenResourceError:
             return  # the reader has left
         except ExecutorError as error:
-            LOG.info("the output of task %s cannot be read: %s", self.id, error)
+            log.info("the output of task %s cannot be read: %s", self.id, error)
             reasons.add(str(error))
         except Exception as bug:  # the border to executors, as in `executors/guarded.py`
-            LOG.error("the output of task %s cannot be read", self.id, exc_info=bug)
+            log.error("the output of task %s cannot be read", self.id, exc_info=bug)
             reasons.add(str(failure_of(executor.kind, bug)))
         finally:
             self.source.is_live()

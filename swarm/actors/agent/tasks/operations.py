@@ -37,7 +37,7 @@ from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.runtime import Ref, Scope
 
-LOG = logging.getLogger("swarm.task")
+log = logging.getLogger("swarm.task")
 
 MAY_RUN = "it may still run on this node"
 
@@ -115,7 +115,7 @@ class TaskOperations:
         except TemporaryError:
             raise
         except ExecutorError as error:
-            LOG.warning("killing task %s, which cannot be stopped gracefully: %s", self._workload.task_id, error)
+            log.warning("killing task %s, which cannot be stopped gracefully: %s", self._workload.task_id, error)
         await self._ports.readers.heard(self._workload.task_id)
         await controller.remove()
 
@@ -188,7 +188,7 @@ class TaskOperations:
             if self._workload.files_dir:
                 await self._ports.files.discard(id)
         except ExecutorError as error:
-            LOG.error("task %s: its secrets and configs stay until this daemon restarts: %s", id, error)
+            log.error("task %s: its secrets and configs stay until this daemon restarts: %s", id, error)
 
 
 def status_after(before: TaskStatus, step: TaskStep, outcome: Outcome, now: Instant) -> TaskStatus:

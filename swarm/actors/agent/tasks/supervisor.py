@@ -28,7 +28,7 @@ from swarm.plan.nodes.task_step import TaskOperation, TaskStep, delayed, failed,
 from swarm.runtime import Actor, Message, Turn, on
 from swarm.runtime.backoff import growing_pause_s
 
-LOG = logging.getLogger("swarm.task")
+log = logging.getLogger("swarm.task")
 
 RETRY_S = 0.5
 """First pause after a temporary error. It doubles up to `RETRY_S_MAX`; the actual pause is drawn between half and all
@@ -185,7 +185,7 @@ class TaskActor(Actor):
 
     async def _removed(self, outcome: Outcome) -> None:
         if isinstance(outcome, ExecutorError):
-            LOG.error("could not clean up after task %s: %s", self.id, outcome)
+            log.error("could not clean up after task %s: %s", self.id, outcome)
         await self._operations.delete_files()
         await self._ports.agent.tell(TaskRemoved(self.id))
 

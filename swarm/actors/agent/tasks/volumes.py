@@ -32,7 +32,7 @@ from swarm.runtime import Request, Subscribe, SwarmError
 from swarm.runtime.backoff import growing_pause_s
 from swarm.wire.messages import drivers as api
 
-LOG = logging.getLogger("swarm.volumes")
+log = logging.getLogger("swarm.volumes")
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -128,7 +128,7 @@ class VolumeKeeper:
         if described != self.described:
             for one in described:
                 if one.problem and one != before.get(one.name):
-                    LOG.warning("the driver %s takes no volumes: %s", one.name, one.problem)
+                    log.warning("the driver %s takes no volumes: %s", one.name, one.problem)
             self.described = described
             self._changed()
 
@@ -267,13 +267,13 @@ class VolumeKeeper:
             error = str(failed)
             self._errors[place.directory] = tries + 1, error
             if error != before:
-                LOG.warning("volume %s of %s is not unmounted: %s", place.handle, place.driver, error)
+                log.warning("volume %s of %s is not unmounted: %s", place.handle, place.driver, error)
             else:
                 names = ()
         for name in names:
             try:
                 await self.ask(api.ReportVolumeReleased(name, error))
             except SwarmError as unheard:
-                LOG.info("no leader learns of volume %s: %s", name, unheard.text)
+                log.info("no leader learns of volume %s: %s", name, unheard.text)
         if error:
             await trio.sleep(growing_pause_s(LOOK_S, AGAIN_S_MAX, self._errors[place.directory][0]))

@@ -70,7 +70,7 @@ RESOLVER_FILE_MODE = 0o644
 TRIAL_S_MAX = 3.0
 """Less than the agent waits for a description of the engine."""
 
-LOG = logging.getLogger("swarm.docker")
+log = logging.getLogger("swarm.docker")
 
 
 class Networks:
@@ -196,7 +196,7 @@ class Networks:
             troubles = await self._complete_all() if self._wanted or self.guests.known else {}
             for name, why in troubles.items():
                 if told.get(name) != why:
-                    LOG.warning("network %s has lost its devices or rules: %s", name, why)
+                    log.warning("network %s has lost its devices or rules: %s", name, why)
             told = troubles
 
     async def _rules_removed(self) -> None:
@@ -217,14 +217,14 @@ class Networks:
             if await self._links.neighbours_max() < NEIGHBOURS[-1]:
                 await self._links.set_neighbours_max(*NEIGHBOURS)
         except LinkError as error:  # a machine that is a container shares its host's table
-            LOG.info("could not change the machine's neighbour table: %s", error)
+            log.info("could not change the machine's neighbour table: %s", error)
 
     async def _complete_all(self) -> dict[str, str]:
         """Complete all connected networks. Returns the errors by network name."""
         troubles: dict[str, str] = {}
         try:
             for name in await self._balancer.complete():
-                LOG.info("network %s had lost the rules for services' addresses and has them again", name)
+                log.info("network %s had lost the rules for services' addresses and has them again", name)
         except LinkError as error:
             troubles["of services' addresses"] = str(error)
         if problem := await self._admit():
@@ -241,7 +241,7 @@ class Networks:
                     is_whole = await self._is_whole(place, devices)
                 if not is_whole:
                     await self._complete(place)
-                    LOG.info("network %s had lost devices or rules and has them again", place.name)
+                    log.info("network %s had lost devices or rules and has them again", place.name)
             except ExecutorError as error:
                 troubles[place.name] = str(error)
         return troubles
@@ -363,7 +363,7 @@ class Networks:
             if place.is_encrypted:
                 raise
             if place.number not in self._open:
-                LOG.warning(
+                log.warning(
                     "containers of this machine can send into network %s without being on it: %s", place.name, error
                 )
             self._open.add(place.number)

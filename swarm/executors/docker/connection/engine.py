@@ -44,7 +44,7 @@ BAD_REQUEST = 400
 SURPRISES_MAX = 100
 """Different errors of the SDK whose traceback is logged."""
 
-LOG = logging.getLogger("swarm.docker")
+log = logging.getLogger("swarm.docker")
 
 
 class EngineRefused(ExecutorError):
@@ -218,7 +218,7 @@ class Engine:
         text = f"{type(error).__name__}: {_brief(error)}"
         if text not in self._surprises and len(self._surprises) < SURPRISES_MAX:
             self._surprises.add(text)
-            LOG.error("the Docker SDK failed", exc_info=error)
+            log.error("the Docker SDK failed", exc_info=error)
         return TemporaryError(f"the Docker Engine at {self.address} cannot be used ({text})")
 
 
