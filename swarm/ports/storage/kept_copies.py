@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import time
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -19,22 +18,40 @@ from attrs import define, field
 
 from swarm.ports.storage import disk
 from swarm.ports.storage.tree_copy import PART_BYTES, CopyBroken, Sender
-from swarm.ports.storage.tree_files import is_empty, link_tree
+from swarm.ports.storage.tree_files import is_empty, link_tree, remove
 
 _COPY: Final = "_copy-"
 _PART: Final = "_part"
 _USED: Final = "_used-"
 """Marks that a copy has become the volume's data."""
 _ASIDE: Final = "_aside"
+_REPLACEABLE: Final = "_replaceable"
+"""Marks data that a move may overwrite. It has the ticket of the only move that may, or is empty."""
+
+
+def let_replace(data: Path, ticket: str = "") -> None:
+    """From now on any move may overwrite the volume's data, or only the one with this ticket."""
+    _remove_beside(data, _USED)
+    disk.replace_bytes(str(data.with_name(_REPLACEABLE)), ticket.encode())
+
+
+def is_replaceable(data: Path, ticket: str) -> bool:
+    """Whether the move with this ticket destroys nothing there that exists nowhere else."""
+    mark = data.with_name(_REPLACEABLE)
+    return is_empty(data) or (mark.exists() and mark.read_text() in ("", ticket))
+
+
+def _remove_beside(data: Path, *beginnings: str, but: Path | None = None) -> None:
+    for path in list(data.parent.iterdir()):
+        if path.name.startswith(beginnings) and path != but:
+            remove(path)
 
 
 def begin(data: Path, base: str) -> tuple[Path, bool]:
     """A directory for the next copy, and whether it has the content of the copy `base`. Deletes all other copies."""
     _check(data)
     part, last = data.with_name(_PART), data.with_name(_COPY + base)
-    for path in data.parent.iterdir():
-        if path.name.startswith((_PART, _USED)) or (path.name.startswith(_COPY) and path != last):
-            shutil.rmtree(path)
+    _remove_beside(data, _PART, _USED, _COPY, but=last)
     is_based = bool(base) and last.is_dir()
     if is_based:
         link_tree(last, part)
@@ -50,12 +67,15 @@ def finish(data: Path, moment: str) -> None:
 
 
 def use(data: Path, moment: str) -> None:
-    """Have a copy take the place of the volume's data, which are deleted. May be repeated. Raises `CopyBroken`."""
+    """Have a copy take the place of the volume's data, which are deleted with all other copies. May be repeated.
+
+    Raises `CopyBroken`.
+    """
     copy, mark = data.with_name(_COPY + moment), data.with_name(_USED + moment)
     if copy.is_dir():
         mark.mkdir(exist_ok=True)
-        if data.exists():
-            shutil.rmtree(data)
+        _remove_beside(data, _PART, _COPY, but=copy)  # they share files with this one
+        remove(data)
         os.replace(copy, data)
         disk.sync_directory(str(data.parent))
     elif not mark.exists():

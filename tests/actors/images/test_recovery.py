@@ -11,6 +11,7 @@ from swarm.actors.images.transfer.engine import LocalEngine
 from swarm.actors.images.transfer.recovery import Recovery
 from swarm.actors.images.transfer.volumes import carried_out
 from swarm.ports.storage import kept_copies
+from swarm.ports.storage.tree_files import link_tree
 from tests.actors.images.test_copies import Engine
 
 
@@ -20,15 +21,14 @@ class Node:
     def __init__(self, folder: Path) -> None:
         self.engine, self.folder = Engine(folder), folder
         self.engine.users = []
-        self.replaceable: list[str] = []
-        self.recovery = Recovery(cast("LocalEngine", self.engine), self.replaceable.append)
+        self.recovery = Recovery(cast("LocalEngine", self.engine))
 
     def write(self, path: str, text: str) -> None:
         (self.folder / path).parent.mkdir(parents=True, exist_ok=True)
         (self.folder / path).write_text(text)
 
     def files(self) -> dict[str, str]:
-        found = [path for path in self.folder.rglob("*") if path.is_file()]
+        found = [path for path in self.folder.rglob("*") if path.is_file() and path.name != "_replaceable"]
         return {str(path.relative_to(self.folder)): path.read_text() for path in found}
 
     async def use(self, *volumes: str) -> dict[str, Any]:
@@ -56,7 +56,23 @@ async def test_a_copy_becomes_the_volume_and_what_was_there_is_kept(node: Node) 
             "log/_data/wal": "copied, too",
             "data.lost-2026-12-24/_data/table": "of an earlier time",
         }
-    assert node.replaceable == ["data", "log"]
+    assert all(kept_copies.is_replaceable(node.folder / name / "_data", "any") for name in ("data", "log"))
+
+
+async def test_other_copies_share_no_files_with_the_volume_afterwards(node: Node) -> None:
+    """One that was begun when the node was lost, and the one before."""
+    for name in ("_part", "_copy-before"):
+        link_tree(node.folder / "data/_copy-m", node.folder / "data" / name)
+    assert await node.use("data") == {}
+    assert node.files() == {"data/_data/table": "copied"}
+
+
+async def test_what_a_move_has_begun_to_replace_is_the_copy_no_longer(node: Node) -> None:
+    """The lost node came back before the managers heard that the copy was in place, and is lost again during a move."""
+    assert await node.use("data") == {}
+    kept_copies.let_replace(node.folder / "data/_data")
+    node.write("data/_data/table", "half")
+    assert "not there any more" in (await node.use("data"))["error"]
 
 
 async def test_a_copy_that_somebody_deleted_is_missed(node: Node) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import shutil
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
@@ -16,6 +18,7 @@ from trio.testing import MockClock
 from swarm.actors.images.transfer.engine import LocalEngine
 from swarm.actors.images.transfer.volumes import VolumeCopies, carried_out
 from swarm.http.server import Server
+from swarm.ports.storage.tree_copy import Receiver
 
 
 class Engine:
@@ -26,8 +29,8 @@ class Engine:
         self.users: list[str] = []
 
     async def volume_place(self, name: str) -> str:
-        (self.root / name).mkdir(parents=True, exist_ok=True)
-        return str(self.root / name)
+        (self.root / name / "_data").mkdir(parents=True, exist_ok=True)
+        return str(self.root / name / "_data")
 
     async def volume_users(self, name: str) -> list[str]:
         return self.users
@@ -47,8 +50,8 @@ class Pair:
             nursery.start_soon(Server(self.giver.answer).take, theirs)
             return ours
 
-        self.giver = VolumeCopies(cast("LocalEngine", self.here), dial, folder / "here.json")
-        self.taker = VolumeCopies(cast("LocalEngine", self.there), dial, folder / "there.json")
+        self.giver = VolumeCopies(cast("LocalEngine", self.here), dial)
+        self.taker = VolumeCopies(cast("LocalEngine", self.there), dial)
 
     async def take(self, step: str = "copying", ticket: str = "t") -> dict[str, Any]:
         order = {"volume": "data", "ticket": ticket, "step": step, "source": "w1:1"}
@@ -63,7 +66,7 @@ async def pair(folder: Path, **options: bool) -> AsyncGenerator[Pair, None]:
     async with trio.open_nursery() as nursery:
         found = Pair(folder, nursery, **options)
         await found.give()
-        (folder / "here" / "data" / "table").write_bytes(os.urandom(300_000))
+        (folder / "here" / "data" / "_data" / "table").write_bytes(os.urandom(300_000))
         yield found
         nursery.cancel_scope.cancel()
 
@@ -71,12 +74,12 @@ async def pair(folder: Path, **options: bool) -> AsyncGenerator[Pair, None]:
 async def test_the_last_pass_waits_until_nobody_writes(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         assert await them.take() == {}
-        (tmp_path / "here/data/table").write_bytes(b"later")
+        (tmp_path / "here/data/_data/table").write_bytes(b"later")
         them.here.users = ["db.1.x"]
         assert await them.take("last") == {"error": "db.1.x still writes to volume data", "kind": "used"}
         them.here.users = []
         assert await them.take("last") == {}
-        assert (tmp_path / "there/data/table").read_bytes() == b"later"
+        assert (tmp_path / "there/data/_data/table").read_bytes() == b"later"
 
 
 async def test_only_the_holder_of_the_ticket_gets_a_volume(tmp_path: Path) -> None:
@@ -101,12 +104,12 @@ async def test_the_node_that_gets_nothing_is_told_why(tmp_path: Path, monkeypatc
 
 async def test_data_of_others_are_never_touched_and_those_that_moved_away_are(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
-        (tmp_path / "there/data").mkdir(parents=True)
-        (tmp_path / "there/data/precious").write_text("of another system")
+        (tmp_path / "there/data/_data").mkdir(parents=True)
+        (tmp_path / "there/data/_data/precious").write_text("of another system")
         found = await them.take()
         assert "there are other data in a volume data here; `docker volume rm data`" in found["error"]
-        assert (tmp_path / "there/data/precious").exists()
-        (tmp_path / "there/data/precious").unlink()
+        assert (tmp_path / "there/data/_data/precious").exists()
+        (tmp_path / "there/data/_data/precious").unlink()
         assert await them.take() == await them.take("last") == {}
         them.giver, them.taker = them.taker, them.giver
         await them.give("back")
@@ -115,9 +118,9 @@ async def test_data_of_others_are_never_touched_and_those_that_moved_away_are(tm
 
 async def test_two_nodes_with_one_engine_have_nothing_to_copy(tmp_path: Path) -> None:
     async with pair(tmp_path, is_one_engine=True) as them:
-        before = (tmp_path / "here/data/table").read_bytes()
+        before = (tmp_path / "here/data/_data/table").read_bytes()
         assert await them.take() == await them.take("last") == {}
-        assert (tmp_path / "here/data/table").read_bytes() == before
+        assert (tmp_path / "here/data/_data/table").read_bytes() == before
 
 
 async def test_a_connection_that_is_refused_is_named(tmp_path: Path) -> None:
@@ -130,7 +133,7 @@ async def test_a_connection_that_is_refused_is_named(tmp_path: Path) -> None:
 async def test_a_pass_that_broke_off_is_made_again(after: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair(tmp_path) as them:
         assert await them.take() == {}
-        (tmp_path / "here/data/table").write_bytes(os.urandom(900_000))
+        (tmp_path / "here/data/_data/table").write_bytes(os.urandom(900_000))
         parts = them.giver._parts
 
         async def torn(*args: Any) -> AsyncGenerator[bytes, None]:
@@ -146,7 +149,7 @@ async def test_a_pass_that_broke_off_is_made_again(after: int, tmp_path: Path, m
         assert "error" in await them.take("last")
         monkeypatch.undo()
         assert await them.take("last") == {}
-        assert (tmp_path / "there/data/table").read_bytes() == (tmp_path / "here/data/table").read_bytes()
+        assert (tmp_path / "there/data/_data/table").read_bytes() == (tmp_path / "here/data/_data/table").read_bytes()
 
 
 async def test_the_process_stays_awake_while_the_service_stops(tmp_path: Path, mock_clock: MockClock) -> None:
@@ -158,3 +161,46 @@ async def test_the_process_stays_awake_while_the_service_stops(tmp_path: Path, m
             mock_clock.jump(600)
             found.append(them.taker.has_work)
         assert found == [False, True, False]
+
+
+async def test_a_volume_that_was_deleted_and_made_again_is_somebody_elses(tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        assert await them.take() == {}
+        shutil.rmtree(tmp_path / "there/data")
+        await them.there.volume_place("data")
+        (tmp_path / "there/data/_data/precious").write_text("of another system")
+        await them.give("next")
+        assert "there are other data" in (await them.take(ticket="next"))["error"]
+
+
+async def test_data_that_have_arrived_are_replaced_by_no_other_move(tmp_path: Path) -> None:
+    """Such as that of a new volume of this name, after `swarm volume rm`."""
+    async with pair(tmp_path) as them:
+        assert await them.take() == await them.take("last") == {}
+        them.taker._taken.clear()  # its process has ended before the leader heard of it
+        assert await them.take("last") == {}
+        await them.give("next")
+        assert "there are other data" in (await them.take(ticket="next"))["error"]
+
+
+async def test_nothing_is_replaced_below_a_container(tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        them.there.users = ["by-hand"]
+        assert await them.take() == {"error": "by-hand uses a volume data here", "kind": "later"}
+        assert not (tmp_path / "there/data/_data/table").exists()
+
+
+async def test_a_full_disk_is_not_put_down_to_the_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def write(self: Receiver, data: bytes) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(Receiver, "write", write)
+    async with pair(tmp_path) as them:
+        error = (await them.take())["error"]
+        assert error == f"the data cannot be written to {tmp_path}/there/data/_data: No space left on device"
+
+
+async def test_data_leave_a_disk_that_is_full(tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        (tmp_path / "here/data/_replaceable").mkdir()  # so that nothing can be noted there
+        assert await them.take() == await them.take("last") == {}

@@ -14,6 +14,7 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +27,7 @@ from swarm.model.image import kept_name
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
 from swarm.ports.system.processes import Spawn
+from swarm.runtime.scope import to_the_end
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +48,8 @@ DESCRIPTOR: Final = 3
 FULL: Final = 0.85
 """With this share of the disk in use, layers on their way and images that nothing needs are deleted at once."""
 LINE_BYTES: Final = 1 << 16
+END_WITH_CALLER: Final = ("take-volume", "take-copy")
+"""Orders that must not go on when nobody waits for them: they would write to a volume that has another use by then."""
 ENDED: Final = {"error": "the process that moves images has ended; its log has the reason", "kind": "later"}
 
 
@@ -177,6 +181,8 @@ class TransferProcess:
         finally:
             if number in self._waiting:
                 self._waiting[number] = (lambda text: None), result, done  # its answer may still come
+                if do in END_WITH_CALLER:
+                    await to_the_end(partial(self._send, {"do": "give-up", "order": number}))
         if do == "held":
             self._held = result[0]
         return result[0]

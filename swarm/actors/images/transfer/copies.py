@@ -13,7 +13,6 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -68,7 +67,6 @@ class MomentCopies:
         """By volume: the ticket, and what has come."""
         self._whole: dict[str, tuple[str, float, float]] = {}
         """By the first volume: the last ticket whose copy is whole, when the data were so, and the pause."""
-        self._locks: dict[str, trio.Lock] = {}
         self._busy = trio.CapacityLimiter(2)
         self._pausing = trio.Lock()
 
@@ -175,28 +173,25 @@ class MomentCopies:
     async def take(self, order: Mapping[str, Any]) -> dict[str, Any]:
         """Make a copy, beside the one that `base` names. Returns its age, and for how long containers were paused."""
         names, ticket = sorted(order["volumes"]), order["ticket"]
-        async with AsyncExitStack() as stack:
-            for name in names:  # an earlier order may still be at work
-                await stack.enter_async_context(self._locks.setdefault(name, trio.Lock()))
-            whole = self._whole.get(names[0])
-            if whole is not None and whole[0] == ticket:
-                return {"age_s": trio.current_time() - whole[1], "paused_s": whole[2]}
-            places = {name: await place_of(self._engine, name) for name in names}
-            receivers = {name: await self._begin(name, place, order) for name, place in places.items()}
-            for _ in range(PASSES_MAX):
-                began = trio.current_time()
-                for name, receiver in receivers.items():
-                    await self._pass(order, receiver, volume=name, have=receiver.number)
-                if trio.current_time() - began <= SHORT_S:
-                    break
-            held = await self._have_held(order)
-            held_at = trio.current_time()
+        whole = self._whole.get(names[0])
+        if whole is not None and whole[0] == ticket:
+            return {"age_s": trio.current_time() - whole[1], "paused_s": whole[2]}
+        places = {name: await place_of(self._engine, name) for name in names}
+        receivers = {name: await self._begin(name, place, order) for name, place in places.items()}
+        for _ in range(PASSES_MAX):
+            began = trio.current_time()
             for name, receiver in receivers.items():
-                await self._pass(order, receiver, volume=name, held=1)
-            for place in places.values():
-                await threads.run_sync(kept_copies.finish, place, ticket)
-            self._whole[names[0]] = ticket, held_at, held["paused_s"]
-            return {"age_s": trio.current_time() - held_at, "paused_s": held["paused_s"]}
+                await self._pass(order, receiver, volume=name, have=receiver.number)
+            if trio.current_time() - began <= SHORT_S:
+                break
+        held = await self._have_held(order)
+        held_at = trio.current_time()
+        for name, receiver in receivers.items():
+            await self._pass(order, receiver, volume=name, held=1)
+        for place in places.values():
+            await threads.run_sync(kept_copies.finish, place, ticket)
+        self._whole[names[0]] = ticket, held_at, held["paused_s"]
+        return {"age_s": trio.current_time() - held_at, "paused_s": held["paused_s"]}
 
     async def _begin(self, name: str, place: Path, order: Mapping[str, Any]) -> Receiver:
         ticket, receiver = self._taken.get(name, ("", None))

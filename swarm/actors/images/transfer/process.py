@@ -30,7 +30,7 @@ from swarm.actors.images.transfer.record import KnownImage, Record
 from swarm.actors.images.transfer.recovery import Recovery
 from swarm.actors.images.transfer.registry import LIMITS, Registry
 from swarm.actors.images.transfer.transfer import NotHere, Transfer
-from swarm.actors.images.transfer.volumes import PREFIX, VolumeCopies, carried_out
+from swarm.actors.images.transfer.volumes import PREFIX, Turns, VolumeCopies, carried_out
 from swarm.ca.certificates import CertificateError
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
@@ -169,6 +169,7 @@ class Orders:
         self._volumes = volumes
         self._copies = copies
         self._recovery = recovery
+        self._turns = Turns()
         self._door = door
         self._port = port
         self._under_way = 0
@@ -192,11 +193,11 @@ class Orders:
             "unused": self._unused,
             "remove": lambda: self._remove(order["image"]),
             "give-volume": lambda: carried_out(self._volumes.give, order),
-            "take-volume": lambda: carried_out(self._volumes.take, order),
+            "take-volume": lambda: self._turns.carried_out(self._volumes.take, order),
             "give-copy": lambda: carried_out(self._copies.give, order),
-            "take-copy": lambda: carried_out(self._copies.take, order),
-            "use-copy": lambda: carried_out(self._recovery.use, order),
-            "set-aside": lambda: carried_out(self._recovery.set_aside, order),
+            "take-copy": lambda: self._turns.carried_out(self._copies.take, order),
+            "use-copy": lambda: self._turns.carried_out(self._recovery.use, order),
+            "set-aside": lambda: self._turns.carried_out(self._recovery.set_aside, order),
         }
         is_work = order["do"] != "held"
         self._under_way += is_work
@@ -254,11 +255,34 @@ def _plain(image: KnownImage) -> dict[str, Any]:
     return {name: value for name, value in asdict(image).items() if name not in ("layers", "manifests", "made")}
 
 
+async def _told(
+    orders: Orders, order: Mapping[str, Any], send: Callable[[dict[str, Any]], Awaitable[None]]
+) -> dict[str, Any]:
+    """The result of an order. Its progress is sent meanwhile."""
+    texts, said = trio.open_memory_channel[str](1)
+
+    def say(text: str) -> None:
+        try:
+            texts.send_nowait(text)
+        except trio.WouldBlock:
+            pass  # only the newest matters, and another one follows
+
+    async def tell() -> None:
+        async for text in said:
+            await send({"id": order["id"], "text": text})
+
+    async with trio.open_nursery() as telling:
+        telling.start_soon(tell)
+        result = await orders.run(order, say)
+        texts.close()
+    return result
+
+
 async def _follow(
     daemon: trio.SocketStream, door: Door, orders: Orders, nursery: trio.Nursery, has_work: Callable[[], bool]
 ) -> None:
     """Carry out the orders until the daemon ends, or has heard that there is no work."""
-    sending = trio.Lock()
+    sending, scopes = trio.Lock(), dict[int, trio.CancelScope]()
 
     async def send(answer: dict[str, Any]) -> None:
         async with sending:
@@ -271,22 +295,10 @@ async def _follow(
                 await send({"idle": True})
 
     async def run(order: Mapping[str, Any]) -> None:
-        texts, said = trio.open_memory_channel[str](1)
-
-        def say(text: str) -> None:
-            try:
-                texts.send_nowait(text)
-            except trio.WouldBlock:
-                pass  # only the newest matters, and another one follows
-
-        async def tell() -> None:
-            async for text in said:
-                await send({"id": order["id"], "text": text})
-
-        async with trio.open_nursery() as telling:
-            telling.start_soon(tell)
-            result = await orders.run(order, say)
-            texts.close()
+        result = {"error": "nobody waits for it any more", "kind": "later"}
+        with scopes[order["id"]]:
+            result = await _told(orders, order, send)
+        del scopes[order["id"]]
         await send({"id": order["id"], "result": result})
 
     nursery.start_soon(watch)
@@ -298,7 +310,10 @@ async def _follow(
                 order = json.loads(line)
                 if order["do"] == "credentials":
                     door.use(order)
+                elif order["do"] == "give-up":
+                    scopes.get(order["order"], trio.CancelScope()).cancel()
                 else:
+                    scopes[order["id"]] = trio.CancelScope()
                     nursery.start_soon(run, order)
     except trio.BrokenResourceError:
         pass
@@ -329,9 +344,9 @@ async def main(engine_socket: str, folder: Path) -> None:
         transfer.peers = Peers(blobs, door.dial, entropy, transfer.make_again)
         registry = Registry(blobs, login, entropy, transfer.get, transfer.pushed_before, transfer.pushed)
         nursery.start_soon(Server(registry.answer, LIMITS).serve, listener)
-        volumes = VolumeCopies(LocalEngine(engine_socket), door.dial, folder / "volumes.json")
+        volumes = VolumeCopies(LocalEngine(engine_socket), door.dial)
         copies = MomentCopies(LocalEngine(engine_socket), door.dial, folder)
-        recovery = Recovery(LocalEngine(engine_socket), volumes.note)
+        recovery = Recovery(LocalEngine(engine_socket))
         nursery.start_soon(copies.run)
         nursery.start_soon(_serve_peers, door, transfer.peers, volumes, copies, outward)
         nursery.start_soon(_clean, blobs)

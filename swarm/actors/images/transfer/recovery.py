@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,11 +16,10 @@ NAMES_MAX: Final = 100
 
 
 class Recovery:
-    """Works on this machine's volumes. `note` says that a volume's content may be replaced by a move."""
+    """Works on this machine's volumes."""
 
-    def __init__(self, engine: LocalEngine, note: Callable[[str], None]) -> None:
+    def __init__(self, engine: LocalEngine) -> None:
         self._engine = engine
-        self._note = note
 
     async def use(self, order: Mapping[str, Any]) -> dict[str, Any]:
         """Have the copies of one moment take the place of their volumes. Raises `CopyBroken`."""
@@ -32,7 +31,8 @@ class Recovery:
             if await threads.run_sync(kept_copies.is_used, data, order["moment"]):
                 continue
             await self._set_aside(name, data, f"{name}.lost-{order['date']}")
-            self._note(name)  # until the managers have heard of it, the lost node may come back with newer data
+            # Until the managers have heard of it, the lost node may come back with newer data.
+            await threads.run_sync(kept_copies.let_replace, data)
             await threads.run_sync(kept_copies.use, data, order["moment"])
         return {}
 

@@ -12,8 +12,9 @@ from __future__ import annotations
 import json
 import logging
 import math
+from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote, unquote, urlencode
@@ -26,9 +27,8 @@ from swarm.http.client import BadAnswer, fetch, read
 from swarm.http.messages import Answer, HttpRequest, Refusal, Response, header
 from swarm.model.states import MoveStep
 from swarm.ports import threads
-from swarm.ports.storage import disk
+from swarm.ports.storage import disk, kept_copies
 from swarm.ports.storage.tree_copy import CopyBroken, Receiver, Sender
-from swarm.ports.storage.tree_files import is_empty
 
 log = logging.getLogger("swarm.volumes")
 
@@ -56,12 +56,11 @@ class Given:
 
 
 class VolumeCopies:
-    """Both sides. `record` lists the volumes whose content here may be replaced, since their data have moved away."""
+    """Both sides."""
 
-    def __init__(self, engine: LocalEngine, dial: Dial, record: Path) -> None:
+    def __init__(self, engine: LocalEngine, dial: Dial) -> None:
         self._engine = engine
         self._dial = dial
-        self._record = record
         self._given: dict[str, Given] = {}
         self._obstacles: dict[str, str] = {}
         """By ticket: why this node cannot give the volume. The other node tells the managers."""
@@ -100,14 +99,15 @@ class VolumeCopies:
         if is_last and (users := await self._engine.volume_users(name)):
             return Refusal(409, f"{', '.join(users)} still writes to volume {name}")
         place = (("Place", disk.identity(str(given.sender.root))),)
-        return Response(200, place, self._parts(name, given, int(request.value("have", "0")), is_last))
+        return Response(200, place, self._parts(given, int(request.value("have", "0")), is_last))
 
-    async def _parts(self, name: str, given: Given, have: int, is_last: bool) -> AsyncGenerator[bytes, None]:
+    async def _parts(self, given: Given, have: int, is_last: bool) -> AsyncGenerator[bytes, None]:
         parts = given.sender.parts(have, is_at_rest=is_last)
         while (part := await threads.run_sync(next, parts, b"", limiter=self._busy)) != b"":
             yield part
         if is_last:
-            self.note(name)
+            with suppress(OSError):  # a full disk is a reason to move
+                await threads.run_sync(kept_copies.let_replace, given.sender.root)
 
     # --- taking ----------------------------------------------------------------------------------------------------
     async def take(self, order: Mapping[str, Any]) -> dict[str, Any]:
@@ -136,29 +136,25 @@ class VolumeCopies:
             if header(answer.headers, "place") == disk.identity(str(place)):
                 return {}  # both nodes use one engine, and so the same volume
             if receiver is None or ticket != order["ticket"]:
-                await self._claim(name, place)
+                await self._claim(name, place, order["ticket"])
                 receiver = Receiver(place)
                 self._taken[name] = order["ticket"], receiver
             await receive(answer, receiver, patience, self._busy)
             self._awaits_last_until = -math.inf if is_last else trio.current_time() + STOPPING_S
+        if is_last:  # tasks write here next
+            await threads.run_sync(kept_copies.let_replace, place, order["ticket"])
         return {}
 
     # --- the engine's volumes --------------------------------------------------------------------------------------
-    async def _claim(self, name: str, place: Path) -> None:
+    async def _claim(self, name: str, place: Path, ticket: str) -> None:
         """Make sure that the volume may be overwritten. What others have put into one of this name is never touched."""
-        if name not in self._noted() and not await threads.run_sync(is_empty, place):
+        if users := await self._engine.volume_users(name):
+            raise CopyBroken(f"{', '.join(users)} uses a volume {name} here")
+        if not await threads.run_sync(kept_copies.is_replaceable, place, ticket):
             raise CopyBroken(
                 f"there are other data in a volume {name} here; `docker volume rm {name}` on this node deletes them"
             )
-        self.note(name)
-
-    def _noted(self) -> set[str]:
-        path = str(self._record)
-        return set(json.loads(disk.read_bytes(path))) if disk.is_file(path) else set()
-
-    def note(self, name: str) -> None:
-        """The content of the volume here may be replaced."""
-        disk.replace_bytes(str(self._record), json.dumps(sorted({*self._noted(), name})).encode())
+        await threads.run_sync(kept_copies.let_replace, place)
 
 
 async def place_of(engine: LocalEngine, name: str) -> Path:
@@ -194,7 +190,11 @@ async def receive(
     try:
         async with aclosing(answer.body) as parts:
             async for part in parts:
-                await threads.run_sync(receiver.write, part, limiter=limiter)
+                patience.deadline = math.inf  # this node's disk is no silence of the other one
+                try:
+                    await threads.run_sync(receiver.write, part, limiter=limiter)
+                except OSError as error:
+                    raise CopyBroken(f"the data cannot be written to {receiver.root}: {error.strerror}") from None
                 patience.deadline = trio.current_time() + SILENCE_S
     finally:
         receiver.close()
@@ -210,6 +210,22 @@ async def carried_out(
         return await work(order)
     except (CopyBroken, EngineError, OSError) as error:
         return {"error": str(error), "kind": "later"}
+
+
+class Turns:
+    """Has one order at a time write to a volume. One that was given up may still be at work in a thread."""
+
+    def __init__(self) -> None:
+        self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+
+    async def carried_out(
+        self, work: Callable[[Mapping[str, Any]], Awaitable[dict[str, Any]]], order: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """The result of an order, once the earlier ones for its volumes have ended."""
+        async with AsyncExitStack() as stack:
+            for name in sorted(order.get("volumes") or [order["volume"]]):
+                await stack.enter_async_context(self._locks[name])
+            return await carried_out(work, order)
 
 
 def message_of(answer: bytes) -> str:
