@@ -491,6 +491,8 @@ class Move:
     """Why it does not go on at present."""
     is_drain: bool = False
     """It began since the source was drained, and ends if that is over before the tasks have stopped."""
+    is_whole: bool = False
+    """The target has the last changes, and waits for those of volumes that are used together with this one."""
 
 
 @frozen(weakref_slot=False)

@@ -15,14 +15,14 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.control.requests import OperatorsActor, Read
 from swarm.actors.dispatcher.permitted import bounded_text
 from swarm.actors.store.messages import Committed, WatchStore
-from swarm.model.changes import Group, Kind, Update
+from swarm.model.changes import Group, Kind
 from swarm.model.copies import CopyRound, Recovery
 from swarm.model.ids import NodeId
 from swarm.model.states import MoveStep
 from swarm.model.store.view import StoreView
 from swarm.plan.copies.copies import copied as kept
 from swarm.plan.copies.loss import day_of, recovered, returned, set_aside
-from swarm.plan.moves.moves import copied
+from swarm.plan.moves.moves import copied, with_others
 from swarm.plan.networks.directory import address_of
 from swarm.runtime.actor import on
 from swarm.runtime.ref import Sink
@@ -92,7 +92,7 @@ class VolumeMoves(OperatorsActor):
             if volume is None or volume.move is None or volume.move.target != target:
                 return (), lambda _: None
             after = copied(view, volume, request.ticket, request.step, bounded_text(request.error))
-            return (() if after == volume else (Update(after),)), lambda _: None
+            return with_others(view, volume, after), lambda _: None
 
         self._write(turn, decide)
 
@@ -152,7 +152,8 @@ def tasks_by_node(view: StoreView) -> dict[NodeId, api.VolumeTasks]:
         if move is not None:
             found[move.source].append(api.VolumeTask(volume.name, move.ticket, move.step))
             place = _place_of(view, move.source)
-            if place and move.step in (MoveStep.COPYING, MoveStep.LAST) and move.target not in waits:
+            has_work = move.step in (MoveStep.COPYING, MoveStep.LAST) and not move.is_whole
+            if place and has_work and move.target not in waits:
                 found[move.target].append(api.VolumeTask(volume.name, move.ticket, move.step, place))
     for round, names in rounds.items():
         task = api.CopyTask(tuple(names), round.ticket, round.target, round.base)

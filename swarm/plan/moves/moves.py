@@ -3,7 +3,7 @@
     copying -> copied -> stopping -> last -> (gone, and the data are on the target)
 
 The data are copied while tasks use them. Then the tasks stop, what has changed since is copied, and they start on the
-target. Volumes that a task uses together take the steps together, so that it stops once.
+target. Volumes that a task uses together take the steps together, so that it stops once, and all arrive or none does.
 
 No program writes while the last changes are copied, and none on the source afterwards: `last` begins when the store has no
 unfinished task with the volume, and it counts only if there is still none. Between, the scheduler places none. A move ends
@@ -27,6 +27,7 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import about
+from swarm.plan.copies.groups import group_of
 from swarm.plan.schedule.filters import failures
 from swarm.plan.schedule.need import demand_of
 from swarm.plan.schedule.room import Room
@@ -59,6 +60,10 @@ def next_step(view: StoreView, volume: Volume) -> Group:
         text = f"volume {volume.name} moves to {node_name(view, move.target)}"
         reason = Reason(ReasonCode.CONSTRAINT, text)
         return tuple([Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in writers if task.is_live])
+    if move.is_whole and unfinished(view, volume.name):
+        return (_at(volume, MoveStep.STOPPING),)
+    if move.is_whole and all(_is_ready(view, other) for other in _on_its_way(view, volume)):
+        return (Update(_arrived(view, volume)),)
     return ()
 
 
@@ -77,15 +82,43 @@ def copied(view: StoreView, volume: Volume, ticket: str, step: MoveStep, error: 
     if step is not MoveStep.LAST:
         return volume
     if unfinished(view, volume.name):  # it was given its node just before the move stopped all
-        return evolve(volume, move=evolve(move, step=MoveStep.STOPPING))
+        return evolve(volume, move=evolve(move, step=MoveStep.STOPPING, is_whole=False))
+    if not all(_is_ready(view, other) for other in _on_its_way(view, volume)):
+        return evolve(volume, move=evolve(move, is_whole=True, error=""))
+    return _arrived(view, volume)
+
+
+def with_others(view: StoreView, before: Volume, after: Volume) -> Group:
+    """The changes for what `copied` has returned. The last volume that arrives brings along those that have waited for it."""
+    if after == before:
+        return ()
+    others = _on_its_way(view, before) if after.move is None else []
+    return (Update(after), *[Update(_arrived(view, other)) for other in others if _is_ready(view, other)])
+
+
+def _on_its_way(view: StoreView, volume: Volume) -> list[Volume]:
+    """The other volumes that are used together with this one and move between the same nodes."""
+    move, others = volume.move, [one for one in together(view, volume) if one.name != volume.name]
+    assert move is not None, "only a volume that moves has a way"
+    return [one for one in others if one.move and (one.move.source, one.move.target) == (move.source, move.target)]
+
+
+def _is_ready(view: StoreView, volume: Volume) -> bool:
+    return volume.move is not None and volume.move.is_whole and not unfinished(view, volume.name)
+
+
+def _arrived(view: StoreView, volume: Volume) -> Volume:
+    move = volume.move
+    assert move is not None, "only a volume that moves arrives"
     target = Home(move.target, node_name(view, move.target))
     homes = [home for home in volume.homes if home.node_id not in (move.source, move.target)]
     return evolve(volume, homes=(*homes, target), move=None)
 
 
 def together(view: StoreView, volume: Volume) -> list[Volume]:
-    """The volumes that tasks use together with this one, which is among them."""
-    names = {volume.name}
+    """The volumes that are used together with this one, which is among them: by tasks, and by services that have none now."""
+    nodes = [home.node_id for home in volume.homes]
+    names = {one.name for one in group_of(view, volume) if [home.node_id for home in one.homes] == nodes}
     for task in unfinished(view, volume.name):
         spec = view.spec_of(task)
         if spec is not None:
@@ -167,13 +200,18 @@ def moves_from(view: StoreView, nodes: Iterable[Node], aside: Collection[str] = 
 
 
 def _movable(view: StoreView, task: Task) -> list[Volume]:
-    """The volumes of a running task that are nowhere else."""
+    """The volumes of a running task that are nowhere else, and those that are used together with them."""
     spec = view.spec_of(task) if task.is_live and task.status.state is TaskState.RUNNING else None
     names = () if spec is None else volume_names(spec, task.service_id, task.slot)
     volumes = [volume for name in names if (volume := view.volumes.named(name)) is not None]
-    return [it for it in volumes if it.move is None and [home.node_id for home in it.homes] == [task.node_id]]
+
+    def has_to_leave(volume: Volume) -> bool:
+        return volume.move is None and [home.node_id for home in volume.homes] == [task.node_id]
+
+    found = {one.name: one for volume in filter(has_to_leave, volumes) for one in together(view, volume)}
+    return [*filter(has_to_leave, found.values())]
 
 
 def _at(volume: Volume, step: MoveStep) -> Update:
     assert volume.move is not None, "only a volume that moves takes a step"
-    return Update(evolve(volume, move=evolve(volume.move, step=step, error="")))
+    return Update(evolve(volume, move=evolve(volume.move, step=step, error="", is_whole=False)))

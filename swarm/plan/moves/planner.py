@@ -55,7 +55,12 @@ class MovesPlanner:
             return (*memory.names, *((DRAINED,) if matters else ()))
         if event.kind is Kind.VOLUME:
             moves = isinstance(after, Volume) and after.move is not None
-            return (event.object.id, *((DRAINED,) if memory.has_drained and not moves else ()))
+            has_ended = not moves and isinstance(before, Volume) and before.move is not None  # others may wait for it
+            return (
+                event.object.id,
+                *(memory.names if has_ended else ()),
+                *((DRAINED,) if memory.has_drained and not moves else ()),
+            )
         if event.kind is Kind.NODE and _matters(before, after):
             return (*memory.names, DRAINED)
         return ()

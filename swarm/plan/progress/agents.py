@@ -50,7 +50,7 @@ class Agents:
         store = self._rehearsal.store
         for volume in store.volumes.all():
             move = volume.move
-            if move is not None and move.step in (MoveStep.COPYING, MoveStep.LAST):
+            if move is not None and move.step in (MoveStep.COPYING, MoveStep.LAST) and not move.is_whole:
                 nodes = [store.node(id) for id in (move.source, move.target)]
                 if all(node is not None and node.status.state is NodeState.READY for node in nodes):
                     yield copied(store, volume, move.ticket, move.step)

@@ -7,6 +7,7 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarm.actors.control.volumes import move_volume, update_volume
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
@@ -84,6 +85,84 @@ def test_volumes_of_one_service_move_together() -> None:
     assert (step(world), step(world, "log")) == (MoveStep.COPIED, MoveStep.COPYING) and world.where() == [home]
     world.finish()
     assert world.where() != [home] and world.homes() == world.homes("log") == world.where() and not world.problems
+
+
+def with_volumes(name: str, *volumes: str) -> ServiceSpec:
+    spec = database(name)
+    container = ContainerSpec("1", mounts=tuple([Mount(f"/{one}", one) for one in volumes]))
+    return evolve(spec, task=evolve(spec.task, runtime=container))
+
+
+def half_arrived() -> tuple[MovingWorld, str, str]:
+    """A world in which the last pass of `data` is told and that of `log` is not; the source, and the target."""
+    world = MovingWorld("w1 w2")
+    world.create(with_volumes("db", "data", "log"))
+    world.run()
+    (home,) = world.where()
+    other = "w2" if home == "w1" else "w1"
+    world.commit(*move_volume(world.store, "data", other, "t", world.now))
+    world.copy()
+    world.tell()
+    world.pass_time(60)
+    world.copy()
+    world.passes = [one for one in world.passes if one.volume == "data"]
+    world.tell()
+    world.pass_time(1)
+    return world, home, other
+
+
+@pytest.mark.parametrize("lost", ["source", "target"])
+def test_a_node_that_is_lost_between_two_last_passes_leaves_both_volumes_where_they_were(lost: str) -> None:
+    world, home, other = half_arrived()
+    world.set_node(home if lost == "source" else other, state=NodeState.DOWN)
+    world.pass_time(10)
+    assert world.homes() == world.homes("log") == [home]
+    world.set_node(home, state=NodeState.READY)
+    world.pass_time(100)
+    assert world.where() == [home] and not world.problems
+
+
+def test_the_last_volume_that_arrives_brings_the_others_along() -> None:
+    world, _, other = half_arrived()
+    world.copy()
+    world.tell()
+    assert world.homes() == world.homes("log") == [other] and step(world) is step(world, "log") is None
+
+
+def test_a_move_that_is_ended_while_the_service_stands_ends_for_all_of_its_volumes() -> None:
+    world, home, _ = half_arrived()
+    world.commit(*move_volume(world.store, "log", home, "back", world.now))
+    world.finish()
+    assert world.where() == world.homes() == world.homes("log") == [home] and not world.problems
+
+
+def test_a_volume_waits_for_no_other_that_was_put_in_its_place_by_hand() -> None:
+    world, _, other = half_arrived()
+    world.commit(*update_volume(world.store, "log", [other], world.now))
+    world.pass_time(10)
+    assert world.where() == world.homes() == [other]
+
+
+@pytest.mark.parametrize("how", ["by hand", "by a drain"])
+@pytest.mark.parametrize("dumps", [0, 1])
+def test_volumes_that_services_join_move_together_also_those_without_a_task(how: str, dumps: int) -> None:
+    """Else no node would have all volumes of the second service."""
+    world = MovingWorld("w1 w2 w3")
+    world.create(with_volumes("db", "data", "log"))
+    world.run()
+    world.create(with_volumes("dump", "data", "dumps"))
+    world.run()
+    world.scale(dumps, "dump")
+    world.pass_time(60)
+    (home,) = world.where()
+    if how == "by hand":
+        world.scale(0, "db")
+        world.pass_time(60)
+        world.commit(*move_volume(world.store, "log", "w2" if home == "w1" else "w1", "t", world.now))
+    else:
+        world.set_node(home, availability=DRAIN)
+    world.finish()
+    assert world.homes() == world.homes("log") == world.homes("dumps") != [home] and not world.problems
 
 
 @pytest.mark.parametrize("lost", ["source", "target"])

@@ -12,7 +12,7 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.states import MoveStep, TaskState
 from swarm.plan.base import Planner
-from swarm.plan.moves.moves import begun, copied
+from swarm.plan.moves.moves import begun, copied, with_others
 from swarm.plan.moves.planner import MovesPlanner
 from tests.plan import world as base
 from tests.plan.volumes.world import World
@@ -55,6 +55,7 @@ class MovingWorld(World):
             if (
                 move is None
                 or move.step not in (MoveStep.COPYING, MoveStep.LAST)
+                or move.is_whole
                 or {move.source, move.target} & self.silent
             ):
                 continue
@@ -71,8 +72,8 @@ class MovingWorld(World):
         """The passes are told, in the order in which they were made, and perhaps again later."""
         for one in self.passes:
             volume = self.store.volumes.named(one.volume)
-            if volume is not None and (after := copied(self.store, volume, one.ticket, one.step)) is not volume:
-                self.commit(Update(after))
+            if volume is not None and (after := copied(self.store, volume, one.ticket, one.step)) != volume:
+                self.commit(*with_others(self.store, volume, after))
         if not keep:
             self.passes.clear()
 
