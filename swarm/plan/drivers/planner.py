@@ -94,8 +94,8 @@ class DriversPlanner:
                     continue
                 if after != volume:
                     groups.append((Update(after),))
-                if (at := wakes_at(after, used := users(view, key))) is not None:
-                    wake[key] = at
+                if (at := wakes_at(after, used := users(view, key))) is not None and at > now:
+                    wake[key] = at  # a call that is due and not made waits for a node that can make it
                 if volume.spec.availability is Availability.DRAIN:
                     drained = Reason(ReasonCode.CONSTRAINT, f"volume {key} is drained")
                     groups += [(Advance(task.id, desired=TaskState.SHUTDOWN, reason=drained),) for task in _live(used)]

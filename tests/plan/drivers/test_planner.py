@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import random
 
 import pytest
 from attrs import evolve
@@ -14,12 +13,13 @@ from swarm.model.changes import Delete, Kind, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.specs import Replicated, Topology
-from swarm.model.states import Availability, ClaimStep, NodeState, Sharing, VolumeScope, VolumeStep
+from swarm.model.states import Availability, NodeState, Sharing, VolumeScope, VolumeStep
 from swarm.model.store.view import StoreView
 from swarm.plan.drivers import place, steps
 from swarm.plan.drivers.place import volume_text
 from swarm.plan.drivers.planner import DriversPlanner
 from swarm.plan.nodes.fencing import fence
+from tests.plan.drivers.histories import history
 from tests.plan.drivers.world import World, database
 from tests.plan.world import nothing_to_do
 
@@ -122,6 +122,21 @@ def test_a_refused_volume_is_asked_for_again_after_growing_pauses() -> None:
     world.fault = lambda method: ""
     world.pass_time(60)
     assert len(world.where()) == 1
+
+
+def test_a_call_that_no_node_can_make_waits_for_a_node_and_not_for_a_time() -> None:
+    """A time that has passed would wake the planner again and again."""
+    world = World("w1")
+    world.make()
+    world.create(database())
+    world.fault = lambda method: "refuse" if method.endswith("PublishVolume") else ""
+    world.run()
+    world.set_node("w1", state=NodeState.UNKNOWN)
+    world.pass_time(100)
+    world.fault = lambda method: ""
+    world.set_node("w1", state=NodeState.READY)
+    world.pass_time(100)
+    assert world.where() == ["w1"]
 
 
 def test_one_bad_volume_stops_no_other() -> None:
@@ -267,36 +282,7 @@ def test_a_task_says_that_no_node_has_the_driver(node: dict[str, str], text: str
 @settings(max_examples=60)
 @given(st.integers(0, 1 << 32))
 def test_no_two_nodes_ever_have_a_volume_for_one(seed: int) -> None:
-    """Nodes are drained, lost and return, answers are lost, leaders change. The world checks each attachment and mount."""
-    draw = random.Random(seed)
-    world = World("w1 w2 w3")
-    for name in ("data", "more"):
-        world.make(name)
-        world.create(database(f"of-{name}", name))
-    world.fault = lambda method: draw.choice(("", "", "refuse", "lose"))
-    for _ in range(12):
-        node = draw.choice(("w1", "w2", "w3"))
-        match draw.randrange(6):
-            case 0:
-                world.set_node(node, availability=draw.choice((ACTIVE, DRAIN)))
-            case 1:
-                world.lose(node)
-            case 2:
-                world.set_node(node, state=NodeState.READY)
-            case 3:
-                world.new_leader()
-            case 4:
-                world.declare(database("of-data", image=str(draw.random())))
-            case _:
-                world.busy ^= {node}
-        world.pass_time(draw.choice((0, 1, 30)))
-    world.fault, world.busy = lambda method: "", set()
-    for name in ("w1", "w2", "w3"):
-        world.set_node(name, state=NodeState.READY, availability=ACTIVE)
-    world.pass_time(300)
-    assert len(world.where("of-data")) == len(world.where("of-more")) == 1
-    assert all([claim.step for claim in world.volume(name).claims] == [ClaimStep.ATTACHED] for name in ("data", "more"))
-    assert nothing_to_do(world, [DriversPlanner()]) == []
+    history(seed)
 
 
 def test_the_planner_learns_of_services_that_come_and_go() -> None:
