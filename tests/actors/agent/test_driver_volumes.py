@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from pathlib import Path
 from typing import Any, cast
 
+import pytest
 import trio
+from attrs import evolve
 
 from swarm.actors.agent.tasks.volumes import LeaderFinder, VolumeKeeper
 from swarm.model.driver_volumes import Claim, DriverVolume, VolumeOwner
 from swarm.model.ids import NodeId, Slot
 from swarm.model.specs import DriverVolumeSpec
 from swarm.model.states import ClaimStep, VolumeStep
-from swarm.ports.storage.volume_drivers import Place
-from swarm.wire.messages.drivers import DriverTask, DriverTasks
+from swarm.ports.storage.volume_drivers import MachineDrivers, Place
+from swarm.wire.messages.drivers import DriverTask, DriverTasks, ReportVolumeReleased
 
 CLAIM = Claim(NodeId("w1"), "w1", "w1", ClaimStep.ATTACHED)
 DATA = DriverVolume("1", DriverVolumeSpec("data", "disk"), VolumeStep.READY, "vol-1", claims=(CLAIM,))
@@ -69,3 +72,32 @@ async def test_a_node_that_leaves_unmounts_its_volumes_first(autojump_clock: Any
         await keeper.leave()
         assert not machine.here
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("handle", ["..", "/disks" * 40], ids=["dots", "long"])
+async def test_a_handle_that_no_directory_can_have_stops_no_other_volume(
+    handle: str, tmp_path: Path, autojump_clock: Any
+) -> None:
+    odd = DriverTask(evolve(DATA, spec=DriverVolumeSpec("odd", "disk"), handle=handle))
+    reports = list[object]()
+
+    class Picky(Machine):
+        def place(self, driver: str, handle: str) -> Place:
+            return MachineDrivers(tmp_path).place(driver, handle)
+
+    class Releasing:
+        async def follow_leader(
+            self, to: str, request: object, take: Callable[[DriverTasks], object], **_: object
+        ) -> None:
+            take(DriverTasks(attached=(odd,)))
+            await trio.sleep(1)
+            take(DriverTasks(released=(odd, DriverTask(DATA))))
+            await trio.sleep_forever()
+
+        async def ask_leader(self, to: str, request: object, *, timeout_s: float) -> None:
+            reports.append(request)
+
+    machine = Picky()
+    with trio.move_on_after(60):
+        await VolumeKeeper(cast("Any", machine), cast("LeaderFinder", Releasing()), lambda: None).run()
+    assert not machine.here and set(reports) == {ReportVolumeReleased(name, "") for name in ("odd", "data")}

@@ -253,7 +253,11 @@ class VolumeKeeper:
         return [*names.items()]
 
     def _place_of(self, task: api.DriverTask) -> Place:
-        return self._drivers.place(task.volume.spec.driver, task.volume.handle)
+        driver, handle = task.volume.spec.driver, task.volume.handle
+        try:
+            return self._drivers.place(driver, handle)
+        except CallError:  # nothing is mounted for it, and its task says why
+            return Place(driver, handle, task.volume.id)
 
     async def _give_back(self, place: Place, names: Iterable[str]) -> None:
         error = ""
