@@ -25,7 +25,9 @@ def add(
     context: Context, name: str, role: str | None, stacks: Sequence[str] | None, has_power: bool | None, expires: str
 ) -> None:
     """Add a user, and print the line that logs them in."""
-    access = access_of(role) or (Access.DEPLOYER if stacks else Access.VIEWER)
+    access = access_of(role)
+    if access is None:
+        access = Access.DEPLOYER if stacks else Access.VIEWER
     request = WritePerson(name, access, tuple(stacks or ()), bool(has_power), expires_s=_expires_s(expires))
     _show(context, context.ask(request), expires)
 

@@ -22,6 +22,7 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.people import Access, Person, name_problem
 from swarm.model.quote import quoted
+from swarm.model.rules import validate
 from swarm.model.store.node_names import author_name
 from swarm.model.store.view import StoreView
 from swarm.ports.entropy import Entropy
@@ -44,7 +45,6 @@ from swarm.wire.signer import Ask, issue
 PEOPLE_MAX: Final = 1_000
 """All of them are in the cluster object, which every login replaces."""
 STACKS_MAX: Final = 100
-STACK_LENGTH_MAX: Final = 63
 CERTIFICATE_S: Final = 30 * 86400.0
 """A machine that is used renews its certificate long before."""
 LOGIN_S_MIN: Final = 60.0
@@ -181,8 +181,9 @@ def written(people: Sequence[Person], request: WritePerson, now: Instant, author
     )
     if len(person.stacks) > STACKS_MAX:
         raise SwarmError(ErrorCode.INVALID, f"a user has {STACKS_MAX} stacks at most")
-    if any(not stack or len(stack) > STACK_LENGTH_MAX for stack in person.stacks):
-        raise SwarmError(ErrorCode.INVALID, f"the name of a stack has 1 to {STACK_LENGTH_MAX} characters")
+    for stack in request.stacks or ():
+        if problem := validate.name_problem(stack, "stack"):
+            raise SwarmError(ErrorCode.INVALID, problem, {"hint": "add --stack NAME, once for each"})
     if person.access is Access.DEPLOYER and not person.stacks:
         hint = {"hint": "add --stack NAME, once for each; --role admin may change everything"}
         raise SwarmError(ErrorCode.INVALID, f"{person.name} could deploy nothing: a deployer needs a stack", hint)

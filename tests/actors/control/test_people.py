@@ -30,6 +30,11 @@ def test_a_change_keeps_what_is_not_named() -> None:
     assert person == evolve(ANNA, has_power=True)
 
 
+def test_a_stored_stack_that_none_can_be_called_is_in_nobodys_way() -> None:
+    anna = evolve(ANNA, stacks=("shop*",))
+    assert written((anna,), WritePerson("anna", is_new=False), NOW, "m1") == anna
+
+
 @pytest.mark.parametrize(
     ("request_", "code"),
     [
@@ -40,6 +45,8 @@ def test_a_change_keeps_what_is_not_named() -> None:
         (WritePerson("eve", Access.VIEWER, ("shop",)), ErrorCode.INVALID),
         (WritePerson("eve", Access.ADMIN, has_power=True), ErrorCode.INVALID),
         (WritePerson("eve", Access.DEPLOYER, ("",)), ErrorCode.INVALID),
+        (WritePerson("eve", Access.DEPLOYER, ("shop*",)), ErrorCode.INVALID),
+        (WritePerson("anna", stacks=("shop,blog",), is_new=False), ErrorCode.INVALID),
         (WritePerson("eve", Access.DEPLOYER, tuple(map(str, range(101)))), ErrorCode.INVALID),
         (WritePerson("anna", stacks=(), is_new=False), ErrorCode.INVALID),
     ],
