@@ -165,3 +165,11 @@ def test_what_cannot_be_done_is_refused(cluster: LocalCluster) -> None:
     assert b"there is no service or task 'nobody'" in run(cluster, "exec", "nobody", "true")[2]
     assert b"is not a terminal" in run(cluster, "exec", "-it", "web", "true")[2]
     assert run(cluster, "cp", "web:/nowhere", ".") == (1, b"", b"error: there is no /nowhere in web\n")
+
+
+def test_a_file_without_a_place_goes_to_the_directory_of_a_process(cluster: LocalCluster, tmp_path: Path) -> None:
+    (tmp_path / "note").write_text("text")
+    assert run(cluster, "cp", str(tmp_path / "note"), "web.1:")[0] == 0
+    assert run(cluster, "exec", "web.1", "cat", "note")[1] == b"text"
+    refused = run(cluster, "cp", str(tmp_path / "note"), "web.1:no/note")
+    assert refused == (1, b"", b"error: there is no directory no in web.1\n")

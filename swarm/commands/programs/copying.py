@@ -40,17 +40,18 @@ class Place:
         return self.path.endswith("/.") or self.path == "."
 
 
-def place_of(text: str) -> Place:
-    """A typed path. One with a colon that begins with `/` or `.` is of this machine, as with `docker cp`."""
+def place_of(text: str, empty: str = "/") -> Place:
+    """A typed path. One with a colon that begins with `/` or `.` is of this machine, as with `docker cp`. `empty` is what `NAME:`
+    alone means."""
     who, colon, path = text.partition(":")
     if not colon or text.startswith(("/", ".")) or not who:
         return Place("", text)
-    return Place(who, path or "/")
+    return Place(who, path or empty)
 
 
 def run(context: Context, source: str, target: str, *, keeps_owners: bool) -> None:
     """Copy, or end with the reason why that is impossible."""
-    there, here = place_of(source), place_of(target)
+    there, here = place_of(source), place_of(target, ".")  # the root of a plain process is that of its node
     if bool(there.who) is bool(here.who):
         usage("one of the two has to be in a task, as NAME:PATH, and the other one on this machine")
     try:
@@ -137,6 +138,8 @@ def _send(context: Context, source: Place, target: Place, keeps_owners: bool) ->
         if found is not None and os.path.isdir(source.path):
             stop(f"{target.path} in {target.who} is a file, and {source.path} a directory")
         into, name = dirname(normpath(target.path)) or ".", basename(normpath(target.path))
+        if found is None and _find(context, target.who, into) is None:
+            stop(f"there is no directory {into} in {target.who}")
     elif source.is_content:
         name = "."
     with _running(context, target.who, Copy(into, is_written=True, keeps_owners=keeps_owners)) as client:
