@@ -27,6 +27,8 @@ def dependency(text: str) -> Dependency:
     condition = known.get(word.strip().lower() if equals else str(StartCondition.STARTED))
     if not name or condition is None or (colon and condition is not StartCondition.HEALTHY):
         raise ValueError(f"--after {text}: write NAME, or NAME= with started, healthy, healthy:2 or completed")
+    if "," in name:
+        raise ValueError(f"--after {text}: repeat the flag for each service")
     if colon and not (number.isdecimal() and int(number)):
         raise ValueError(f"--after {text}: {number!r} is not a number of healthy tasks")
     return Dependency(name, condition, int(number) if colon else 0)

@@ -37,15 +37,16 @@ def with_scaling(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         if on:
             raise ValueError("--autoscale off does not go with --autoscale-on")
         return evolve(spec, autoscale=None)
-    rules = spec.autoscale
+    rules, flag = spec.autoscale, "--autoscale"
     try:
         if text is not None:
             rules = Autoscale(*bounds(text), () if rules is None else rules.metrics)
+        flag = "--autoscale-on"
         if rules is None:
             raise ValueError("add the bounds: --autoscale 2..10")
         if on is not None:
             rules = evolve(rules, metrics=tuple(map(metric, on)))
     except ValueError as error:
-        raise ValueError(f"--autoscale{'' if text is not None and on is None else '-on'}: {error}") from None
+        raise ValueError(f"{flag}: {error}") from None
     spec = evolve(spec, autoscale=rules)
     return spec if "replicas" in flags else within(spec)

@@ -59,7 +59,7 @@ CONTAINER_ONLY = (
     "entrypoint", "group", "hostname", "container_label", "mount", "network", "host", "tty", "read_only", "init",
     "cap_add", "cap_drop", "security_opt", "sysctl", "ulimit", "registry_auth", "with_registry_auth", "log_driver",
     "log_opt", "no_resolve_image", "image_from", "dns", "dns_search", "dns_option", "pid", "endpoint_mode",
-    "device", "oom_score_adj", *ISOLATION,
+    "device", "oom_score_adj", "shm_size", *ISOLATION,
 )  # fmt: skip
 
 _NOT_GENERIC = (

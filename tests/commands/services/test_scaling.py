@@ -41,7 +41,10 @@ def test_a_metric_as_it_is_typed(text: str, metric: ScaleMetric) -> None:
 @pytest.mark.parametrize(
     ("flags", "words"),
     [
-        ({"autoscale": "2-10", "autoscale_on": ["cpu=70%"]}, "'2-10' is not MIN..MAX: write 2..10, or off"),
+        (
+            {"autoscale": "2-10", "autoscale_on": ["cpu=70%"]},
+            "--autoscale: '2-10' is not MIN..MAX: write 2..10, or off",
+        ),
         ({"autoscale": "2..10", "autoscale_on": ["load=70%"]}, "does not begin with a known measure: write cpu=70%"),
         ({"autoscale": "2..10", "autoscale_on": ["cpu"]}, "--autoscale-on: '' is not a number"),
         ({"autoscale": "2..10", "autoscale_on": ["cpu=a lot"]}, "'a lot' is not a number"),

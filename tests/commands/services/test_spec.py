@@ -91,6 +91,8 @@ def test_an_image_makes_a_container_service_with_what_follows_as_its_arguments()
         ({"name": "a", "max_concurrent": 2}, ["x"], "--max-concurrent"),
         ({"name": "a", "mount": ["type=bind,source=/a,target=/b"]}, ["x"], "--mount is for containers"),
         ({"name": "a", "tty": True}, ["x"], "--tty is for containers"),
+        ({"name": "a", "shm_size": "1g"}, ["x"], "--shm-size is for containers"),
+        ({"name": "a", "after": ["db,cache"]}, ["x"], "repeat the flag for each service"),
         ({"name": "a", "payload": b"x"}, ["x"], "--payload is for services that were made with --kind"),
         ({"name": "a", "kind": "python"}, ["x"], "--kind does not go with --image or a command"),
         ({"name": "a", "kind": "python", "env": ["A=1"]}, [], "--env has no effect on a third-party executor"),
