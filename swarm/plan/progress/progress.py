@@ -66,7 +66,8 @@ def progress_in_slices(
     if service is None:
         return _removal(view, service_id, tuple(view.tasks_of_service(service_id)))
     if service.spec.schedule is not None:
-        return ServiceProgress(service_id, _MODES[type(service.spec.mode)], 0, 0, True, text="runs by its schedule")
+        text = "its schedule is paused" if service.spec.schedule.is_paused else "runs by its schedule"
+        return ServiceProgress(service_id, _MODES[type(service.spec.mode)], 0, 0, True, text=text)
     tasks = yield from tasks_in_slices(view, service_id)
     is_steady = view.changes_of_service(service_id) == changes
     ctx = ServiceContext(PlanDraft(view, now, _NoIds()), service)

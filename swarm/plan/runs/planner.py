@@ -17,7 +17,7 @@ from swarm.model.ids import Ids, Instant, ServiceId
 from swarm.model.objects import NEVER, Service, Task
 from swarm.model.runs import Run, RunState
 from swarm.model.specs import Overlap, Schedule
-from swarm.model.states import TaskState
+from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
@@ -111,13 +111,15 @@ def _noted(view: StoreView, service: Service, memory: Counted, now: Instant) -> 
 
 
 def _without_lost(view: StoreView, service: Service, now: Instant) -> Service:
-    """The service when another run is to begin: those that go on only on lost nodes end."""
+    """The service when another run is to begin: those that go on only on lost or paused nodes end."""
     runs: list[Run] = []
     for run in service.runs:
         verdict = verdict_of(view, service, run.number - 1) if run.state is RunState.RUNNING else None
         if verdict is not None and 0 < verdict.left <= len(verdict.away):
             names = ", ".join([node_name(view, id) for id in verdict.away])
-            run = evolve(run, state=RunState.FAILED, ended_at=now, note=f"node {names} was lost meanwhile")
+            is_lost = any(node.status.state is NodeState.DOWN for node in map(view.node, verdict.away) if node)
+            note = f"node {names} was {'lost' if is_lost else 'paused'} meanwhile"
+            run = evolve(run, state=RunState.FAILED, ended_at=now, note=note)
         runs.append(run)
     return history.with_runs(service, runs)
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from attrs import frozen
 
 from swarm.model.ids import Instant, NodeId
-from swarm.model.objects import NEVER, Service, Task
+from swarm.model.objects import NEVER, Node, Service, Task
 from swarm.model.specs import GlobalJob, ReplicatedJob
-from swarm.model.states import NodeState
+from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.services.jobs import SlotProgress, progress_of
 from swarm.plan.services.keys import slot_id_of
@@ -26,7 +26,7 @@ class RunVerdict:
     lost: int = 0
     """Those that have failed for good. The others go on."""
     away: tuple[NodeId, ...] = ()
-    """Nodes that are lost, and of which nothing is decided. Only a global job waits for them."""
+    """Nodes of which nothing is decided, and on which nothing goes on. Only a global job waits for them."""
     failed: Task | None = None
     """The first task that made one of them fail."""
     last_end: Instant = NEVER
@@ -67,12 +67,21 @@ def verdict_of(view: StoreView, service: Service, iteration: int | None = None) 
         elif progress is not SlotProgress.DONE:
             active += 1
             node = view.node(tasks[0].node_id) if is_global else None
-            if node is not None and node.status.state is NodeState.DOWN:
+            if node is not None and _is_away(node, tasks):
                 away.append(node.id)
     # A job on every node has as many parts as it got tasks, and one at least: they are made together.
     mode = service.spec.mode
     total = mode.total_completions if isinstance(mode, ReplicatedJob) else max(1, done + active + lost)
     return RunVerdict(done, total, lost, tuple(away), failed, last_end)
+
+
+def _is_away(node: Node, tasks: Iterable[Task]) -> bool:
+    """Whether the node is lost, or paused with a task that would have to be tried again."""
+    if node.status.state is NodeState.DOWN:
+        return True
+    return node.spec.availability is Availability.PAUSE and all(
+        task.status.state.is_terminal or task.desired is TaskState.READY for task in tasks
+    )
 
 
 def _by_slot(view: StoreView, service: Service, iteration: int) -> Iterable[list[Task]]:

@@ -24,6 +24,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.model.store.store import Store
+from swarm.plan.progress.progress import service_progress
 from swarm.plan.runs import history
 from swarm.plan.runs.due import next_due
 from swarm.plan.runs.planner import RunsPlanner, run_by_hand
@@ -358,3 +359,32 @@ def test_a_run_of_which_less_is_wanted_goes_on() -> None:
     world.declare(evolve(world.service().spec, mode=ReplicatedJob(2, 2)))
     world.run()
     assert states(world) == [RUNNING] and len(world.running()) == 2
+
+
+def test_a_global_job_does_not_wait_for_a_paused_node_to_try_again() -> None:
+    world = begun(mode=GlobalJob())
+    world.lasting = True
+    world.pass_time(51 * 60, until=lambda: len(world.running()) == 2)
+    world.set_node("b", availability=Availability.PAUSE)
+    for task in world.running():
+        world.report(task.id, TaskState.FAILED if task.node_id == "b" else TaskState.COMPLETE)
+    world.lasting = False
+    world.pass_time(HOUR + 60)
+    assert states(world) == [FAILED, COMPLETED]
+    assert world.service().runs[0].note == "node b was paused meanwhile"
+
+
+def test_a_run_goes_on_while_its_task_runs_on_a_paused_node() -> None:
+    world = begun(mode=GlobalJob())
+    world.lasting = True
+    world.pass_time(51 * 60, until=lambda: len(world.running()) == 2)
+    world.set_node("b", availability=Availability.PAUSE)
+    world.report(next(task.id for task in world.running() if task.node_id == "a"), TaskState.COMPLETE)
+    world.pass_time(HOUR + 60)
+    assert states(world) == [RUNNING, SKIPPED]
+
+
+@pytest.mark.parametrize(("is_paused", "text"), [(False, "runs by its schedule"), (True, "its schedule is paused")])
+def test_a_waiting_command_says_whether_runs_will_come(is_paused: bool, text: str) -> None:
+    world = begun(evolve(HOURLY, is_paused=is_paused))
+    assert service_progress(world.store, world.service().id, world.now).text == text
