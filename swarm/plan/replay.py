@@ -82,12 +82,17 @@ class Replay:
         then = [[*decisions(self.store, (group,))] for group in groups]
         self._plan_until([decision for found in then for decision in found])
         results, _ = self._rehearsal.commit(groups, index)
+        made: dict[tuple[Key, str], Decision] = {}  # a planner may come to a decision twice in one plan
         for found, refusal in zip(then, results, strict=True):
             for decision in found if refusal is None else ():
-                today = self._today.pop(decision.key, {})
-                is_same = decision.value in today
-                text = decision.text if is_same else next((it.text for _, it in reversed(today.values())), NOTHING)
-                yield Replayed(index, self._now, decision.task, decision.text, text, is_same)
+                made.setdefault((decision.key, decision.value), decision)
+        for decision in made.values():
+            today = self._today.get(decision.key, {})
+            is_same = decision.value in today
+            text = decision.text if is_same else next((it.text for _, it in reversed(today.values())), NOTHING)
+            yield Replayed(index, self._now, decision.task, decision.text, text, is_same)
+        for key, _ in made:
+            self._today.pop(key, None)
         self._plan(self._now)
 
     def _plan_until(self, then: Sequence[Decision]) -> None:

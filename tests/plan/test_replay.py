@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from swarm.model.changes import Group
+from swarm.model.changes import Advance, Change, Group
 from swarm.model.ids import Version
 from swarm.model.states import NodeState
 from swarm.model.store.store import Store
@@ -113,3 +113,17 @@ def test_a_new_leader_decides_the_same() -> None:
     for groups, index in log[1:]:
         replay.new_leader()
         assert all(each.is_same for each in replay.enter(groups, index))
+
+
+def test_a_decision_that_one_entry_has_twice_is_one() -> None:
+    """A planner may stop a task for its slot and again for its service."""
+    log = recorded(updates)
+    twice = [
+        ([*groups, *(it for it in groups if all(map(_stops, it)))], index) if number else (groups, index)
+        for number, (groups, index) in enumerate(log)
+    ]
+    assert twice != log and replayed(twice) == replayed(log)
+
+
+def _stops(change: Change) -> bool:
+    return isinstance(change, Advance) and change.desired is not None and change.status is None
