@@ -42,6 +42,7 @@ class ForesightApi(OperatorsActor):
         async def look() -> Foresight:
             view = await self._barrier()
             happening = _happening(view, request, self._entropy)
+            happening = evolve(happening, loses_leader=self._me in happening.lost)
             slices = foresee(dump_of(view), view.version, happening, self._clock.now(), self._entropy)
             found = await in_slices(slices)
             return evolve(found, tasks=found.tasks[:TASKS_MAX], left_out=max(0, len(found.tasks) - TASKS_MAX))

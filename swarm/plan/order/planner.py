@@ -14,7 +14,7 @@ from attrs import define, evolve, field
 from swarm.model.changes import Advance, Change
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, RevisionNumber, ServiceId
-from swarm.model.objects import Node, Service, Task, TaskStatus
+from swarm.model.objects import NEVER, Node, Service, Task, TaskStatus
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import HALTED, TaskState, UpdateState
 from swarm.model.store.view import StoreView
@@ -47,6 +47,10 @@ class OrderPlanner:
     name = "order"
     slice_keys = 20
     """Services in one call: with 100 tasks each, about 5 ms."""
+
+    def __init__(self, *, is_new_leader: bool = True) -> None:
+        """A rehearsal of a leader that goes on is no new leader: it waits for no reports."""
+        self._is_new_leader = is_new_leader
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Watched, Iterable[str]]:
         """Start with all services that come after others, and with a key that only has the time noted."""
@@ -88,7 +92,7 @@ class OrderPlanner:
                     memory.names[key] = frozenset(needed.service.casefold() for needed in service.spec.after)
                 if group := _follow(view, service, now):
                     groups.append(group)
-                lookout = Lookout(view, now, memory.led_since)
+                lookout = Lookout(view, now, memory.led_since if self._is_new_leader else NEVER)
                 groups += [(change,) for change in _release(service, memory, lookout)]
                 if lookout.again_at is not None:
                     wake[key] = lookout.again_at

@@ -23,6 +23,7 @@ from swarm.plan.moves.planner import MovesPlanner
 from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, Leases
 from swarm.plan.nodes.liveness import GRACE_PERIODS
 from swarm.plan.nodes.patience import patience_s
+from swarm.plan.order.planner import OrderPlanner
 from swarm.plan.progress.agents import Agents
 from swarm.plan.progress.foreseen import ForeseenTask, Foresight, Outage
 from swarm.plan.progress.preview import PLANNERS, copied
@@ -46,6 +47,8 @@ class Happening:
     lost: frozenset[NodeId] = frozenset()
     drained: frozenset[NodeId] = frozenset()
     added: tuple[Node, ...] = ()
+    loses_leader: bool = False
+    """The leader is among the lost ones."""
 
 
 def foresee(
@@ -62,7 +65,9 @@ def foresee(
     if not found.has_quorum:
         lost = [ForeseenTask(_name(store, task), _node(store, task), "", text=NO_QUORUM) for task in before]
         return evolve(found, tasks=_sorted(lost), outages=tuple(_outages(store, running, happening, now)))
-    rehearsal = Rehearsal(store, [planner() for planner in (*PLANNERS, MovesPlanner)], now, ids)
+    order = OrderPlanner(is_new_leader=happening.loses_leader)
+    planners = [order if planner is OrderPlanner else planner() for planner in (*PLANNERS, MovesPlanner)]
+    rehearsal = Rehearsal(store, planners, now, ids)
     yield from _play(rehearsal, happening, before)
     tasks, ending, staying = yield from _fates(store, before, now)
     tasks += [_fate(store, task, now) for task in waiting if (store.task(task.id) or task).node_id]

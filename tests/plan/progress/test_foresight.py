@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import ManagerStatus, Task
-from swarm.model.specs import ClusterSettings, Global, GlobalJob, Mode, Placement, Replicated, ReplicatedJob
+from swarm.model.specs import ClusterSettings, Dependency, Global, GlobalJob, Mode, Placement, Replicated, ReplicatedJob
 from swarm.model.states import Availability, NodeState, Role
 from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S
+from swarm.plan.order.waits import LED_S
 from swarm.plan.progress.foreseen import Foresight
 from swarm.plan.progress.foresight import NO_QUORUM, Happening, foresee, newcomers
 from swarm.plan.progress.preview import PLANNERS, dump_of
@@ -43,10 +44,11 @@ def service_of(world: World, task: Task) -> str:
     return service.spec.name
 
 
-def foreseen(world: World, *, lost: str = "", drained: str = "", added: int = 0) -> Foresight:
+def foreseen(world: World, *, lost: str = "", drained: str = "", added: int = 0, leader: str = "a") -> Foresight:
     version = world.store.version
     new = newcomers(next(iter(world.store.nodes())), added, 10, CountingIds("new"))
     happening = Happening(frozenset(map(NodeId, lost.split())), frozenset(map(NodeId, drained.split())), new)
+    happening = evolve(happening, loses_leader=leader in lost.split())
     found = in_one_go(foresee(dump_of(world.store), version, happening, world.now, CountingIds("p")))
     assert world.store.version == version
     return found
@@ -77,6 +79,18 @@ def test_how_long_a_service_has_no_task() -> None:
     (outage,) = foreseen(world, lost=world.running("db")[0].node_id).outages
     assert outage.service == "db" and outage.seconds is not None and outage.seconds == 3 * HEARTBEAT_S
     assert not foreseen(world, drained=world.running("db")[0].node_id).outages
+
+
+def test_only_a_new_leader_waits_for_reports_of_what_a_task_comes_after() -> None:
+    world = made(managers="a b c")
+    world.create(spec("db", placement=Placement(constraints=("node.hostname == a",))))
+    web = spec("web", placement=Placement(constraints=("node.hostname != a",)))
+    world.create(evolve(web, after=(Dependency("db"),)))
+    world.pass_time(60)
+    home = world.running("web")[0].node_id
+    assert [task.after_s for task in foreseen(world, lost=home).tasks] == [3 * HEARTBEAT_S]
+    assert [task.after_s for task in foreseen(world, drained=home).tasks] == [0.0]
+    assert [task.after_s for task in foreseen(world, lost=home, leader=home).tasks] == [LED_S]
 
 
 def test_without_a_quorum_nothing_is_replaced() -> None:
