@@ -66,5 +66,12 @@ _NODES = {
     "status": "For this machine's node: swarm status; for all machines: swarm node ls",
     "describe": "For all details: swarm node inspect NAME",
 }
-HABITS: Mapping[str, Mapping[str, str]] = {"": _ROOT, "svc": _SERVICES, "service": _SERVICES, "node": _NODES}
+_STACKS = {"diff": "To see what a Compose file would change: swarm stack deploy --plan -f FILE NAME"}
+HABITS: Mapping[str, Mapping[str, str]] = {
+    "": _ROOT,
+    "svc": _SERVICES,
+    "service": _SERVICES,
+    "node": _NODES,
+    "stack": _STACKS,
+}
 """The words of each group, by its name; those of `swarm` itself have an empty one."""
