@@ -22,7 +22,7 @@ from swarm.model.objects import Revision
 from swarm.model.people import Access, Person, owns
 from swarm.model.quote import quoted
 from swarm.model.rules.power import powers
-from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.specs import ContainerSpec, Measure, ServiceSpec
 from swarm.model.states import FileKind, MountType
 from swarm.model.store.view import StoreView
 from swarm.plan.events import ClusterEvent, Subject
@@ -128,8 +128,15 @@ def _check_spec(view: StoreView, person: Person, spec: ServiceSpec, former: Serv
     for name in _used(view, spec):
         if former is None or name not in _used(view, former):
             require_own(person, name)
-    if (former is None or former.task != spec.task) and (found := powers(spec)):
+    runs_other = former is None or former.task != spec.task or not _sources(spec) <= _sources(former)
+    if runs_other and (found := powers(spec)):
         _require_power(person, found[0], "it gives power over the whole node")
+
+
+def _sources(spec: ServiceSpec) -> set[tuple[Measure, str]]:
+    """The commands that run beside the service's tasks, and the pages that their nodes ask for."""
+    metrics = spec.autoscale.metrics if spec.autoscale is not None else ()
+    return {(metric.measure, metric.source) for metric in metrics if metric.source}
 
 
 def _used(view: StoreView, spec: ServiceSpec) -> set[str]:

@@ -16,13 +16,16 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Revision
 from swarm.model.people import Access, Person
 from swarm.model.specs import (
+    Autoscale,
     ContainerSpec,
     DriverVolumeSpec,
     FileUse,
     Isolation,
+    Measure,
     Mount,
     NetworkUse,
     ProcessSpec,
+    ScaleMetric,
     ServiceSpec,
     TaskSpec,
 )
@@ -156,6 +159,25 @@ def test_what_an_admin_has_set_may_stay_as_it_is(world: World) -> None:
     other = evolve(tool.spec, task=TaskSpec(ProcessSpec(("sh",))))
     assert is_refused(world, ANNA, UpdateService(tool.id, Version(0), other))
     assert not is_refused(world, evolve(ANNA, has_power=True), UpdateService(tool.id, Version(0), other))
+
+
+@pytest.mark.parametrize(
+    ("name", "metric", "refused"),
+    [
+        ("shop_tool", ScaleMetric(Measure.COMMAND, 1, "id"), True),
+        ("shop_tool", ScaleMetric(Measure.TOTAL, 1, "id"), True),
+        ("shop_tool", ScaleMetric(Measure.CPU, 70), False),
+        ("shop_web", ScaleMetric(Measure.URL, 1, "http://queue.example/length"), True),
+        ("shop_web", ScaleMetric(Measure.COMMAND, 1, "id"), False),
+    ],
+)
+def test_a_new_metric_gives_no_power(world: World, name: str, metric: ScaleMetric, refused: bool) -> None:
+    """Its command runs beside each task, and its page is asked for by the node."""
+    service = world.store.service_named(name)
+    assert service is not None
+    update = UpdateService(service.id, Version(0), evolve(service.spec, autoscale=Autoscale(1, 2, (metric,))))
+    assert is_refused(world, ANNA, update) is refused
+    assert not is_refused(world, evolve(ANNA, has_power=True), update)
 
 
 def test_a_removed_person_and_an_old_certificate_are_refused(world: World) -> None:
