@@ -11,7 +11,7 @@ from swarm.model.ids import Instant
 from swarm.model.objects import Volume
 from swarm.model.rules.containers import volume_name_problem
 from swarm.model.store.view import StoreView
-from swarm.plan.copies.groups import services_with
+from swarm.plan.volumes.groups import services_with
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.volumes import SetCopies
 

@@ -22,11 +22,11 @@ from swarm.model.objects import NEVER, Node, Volume
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.copies.groups import group_of, services_with
 from swarm.plan.moves.moves import can_move
 from swarm.plan.schedule.filters import failures
 from swarm.plan.schedule.need import demand_of
 from swarm.plan.schedule.room import Room
+from swarm.plan.volumes.groups import group_of, services_with
 
 AWAY_S: Final = 600.0
 """A node with a copy may be away for so long before another one gets all of the data."""

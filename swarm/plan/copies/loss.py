@@ -24,8 +24,8 @@ from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.copies.copies import can_keep, common_copies, rule_of
-from swarm.plan.copies.groups import group_of
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.homes import node_of, unfinished, wanted_with
 
 LOST_MAX: Final = 5

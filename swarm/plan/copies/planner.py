@@ -16,8 +16,8 @@ from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
 from swarm.plan.copies.copies import Next, next_copy
-from swarm.plan.copies.groups import group_of
 from swarm.plan.copies.loss import lost_home, next_recovery
+from swarm.plan.volumes.groups import group_of
 
 
 @frozen

@@ -12,9 +12,9 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.copies.copies import common_copies, rule_of
-from swarm.plan.copies.groups import group_of
 from swarm.plan.copies.loss import lost_home, newest
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.homes import node_of
 
 

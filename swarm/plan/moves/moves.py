@@ -27,10 +27,10 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import about
-from swarm.plan.copies.groups import group_of
 from swarm.plan.schedule.filters import failures
 from swarm.plan.schedule.need import demand_of
 from swarm.plan.schedule.room import Room
+from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.homes import unfinished, wanted_with
 
 

@@ -1,4 +1,4 @@
-"""Which volumes are copied together: all that one task uses, and what other tasks use together with one of these. Pure."""
+"""Which volumes move and are copied together: all that one task uses, and what others use together with one of these. Pure."""
 
 from __future__ import annotations
 
