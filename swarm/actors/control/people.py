@@ -182,8 +182,8 @@ def written(people: Sequence[Person], request: WritePerson, now: Instant, author
     if len(person.stacks) > STACKS_MAX:
         raise SwarmError(ErrorCode.INVALID, f"a user has {STACKS_MAX} stacks at most")
     for stack in request.stacks or ():
-        if problem := validate.name_problem(stack, "stack"):
-            raise SwarmError(ErrorCode.INVALID, problem, {"hint": "add --stack NAME, once for each"})
+        if wrong := validate.name_problem(stack, "stack"):
+            raise SwarmError(ErrorCode.INVALID, wrong, {"hint": "add --stack NAME, once for each"})
     if person.access is Access.DEPLOYER and not person.stacks:
         hint = {"hint": "add --stack NAME, once for each; --role admin may change everything"}
         raise SwarmError(ErrorCode.INVALID, f"{person.name} could deploy nothing: a deployer needs a stack", hint)
