@@ -123,9 +123,11 @@ class Doctor(OperatorsActor):
     async def _examine_all(self, view: StoreView, nodes: Sequence[Node], sink: Sink[Examination]) -> list[Examined]:
         """The nodes with their answers, in the same order."""
         found: dict[NodeId, Examined] = {}
+        needs_engine = any(service.spec.task.runtime_kind == "docker" for service in view.services())
 
         async def examined(node: Node) -> None:
-            found[node.id] = Examined(node, node_name(view, node.id), await examine(self._manager, node))
+            name = node_name(view, node.id)
+            found[node.id] = Examined(node, name, await examine(self._manager, node), needs_engine=needs_engine)
             sink.offer(Examination(len(found), len(nodes)))
 
         await ask_all(nodes, examined)

@@ -45,6 +45,8 @@ class Examined:
     """A node that is not connected is not asked."""
     waits_for_key: bool = False
     """It has told another manager that it is locked."""
+    needs_engine: bool = True
+    """False in a cluster where no service runs containers."""
 
     @property
     def has_mesh(self) -> bool:
@@ -153,7 +155,10 @@ def _stored(one: Examined) -> Iterator[Finding]:
             continue
         remedy = "systemctl restart docker" if kind == "docker" else "swarm status"
         text = f"{kind} does not answer, so the state of its tasks is unknown"
-        yield Finding(Check.RUNTIME, text, remedy, one.name, on=one.name)
+        is_unused = kind == "docker" and not one.needs_engine
+        if is_unused:
+            text = "docker does not answer, so no containers can run here; no service has any"
+        yield Finding(Check.RUNTIME, text, remedy, one.name, on=one.name, is_suggestion=is_unused)
     for port, why in described.refused_ports:
         number = port.partition("/")[0]
         remedy = f"ss -lntup {typed(f'sport = :{number}')}"

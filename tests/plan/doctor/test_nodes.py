@@ -154,6 +154,12 @@ def test_an_engine_that_is_off_makes_one_finding() -> None:
     assert [finding.check for finding in found(told(facts, node))] == [Check.RUNTIME, Check.NOTE]
 
 
+def test_an_engine_that_is_off_is_no_problem_while_no_service_runs_containers() -> None:
+    one = told(FACTS, evolve(NODE, description=NodeDescription("w1", silent=("docker", "wasm"))))
+    assert [finding.is_suggestion for finding in found(one)] == [False, False]
+    assert [finding.is_suggestion for finding in found(evolve(one, needs_engine=False))] == [True, False]
+
+
 def test_a_machine_without_an_engine_lacks_nothing() -> None:
     """The first look at a new cluster of plain processes told to restart a Docker Engine that was never installed."""
     node = evolve(NODE, description=NodeDescription("w1", silent=("docker",)))
