@@ -15,6 +15,7 @@ START_REALLY = daemons.run_command
 """Tests replace it by a fork that has everything loaded (`tests/warm.py`)."""
 NOT_LOADED = {
     "swarm.raft.core": "consensus",
+    "swarm.ports.storage.raft_log.sqlite_store": "a manager's log",
     "swarm.actors.manager.manager": "a manager's actors",
     "swarm.actors.control.api": "answers to operators",
     "swarm.actors.dispatcher.dispatcher": "a leader's sessions",
