@@ -34,6 +34,7 @@ from swarm.plan.doctor.services import (
     refusal_findings,
     refused_tasks,
     service_findings,
+    transfer_doors,
 )
 from swarm.plan.networks.directory import address_of
 from swarm.runtime.errors import SwarmError
@@ -76,6 +77,7 @@ async def used_services(
     with_mesh = {one.node.id for one in answered if MESH_PLUGIN in one.node.description.plugins}
     ports = [int(port) for port in chosen([*map(str, running.ports)], seed, DOORS_MAX)]
     to_try = doors([entry for entry in everyone if entry.node_id in with_mesh], ports, everyone)
+    transfers = transfer_doors(everyone, {one.node.id: one.node.description.images_port for one in answered})
     found: dict[NodeId, Tried] = {}
 
     async def use(one: Examined) -> None:
@@ -84,11 +86,12 @@ async def used_services(
         by_text = {f"{each.network} {each.name}": each for each in known}
         names = tuple([by_text[text] for text in chosen([*by_text], seed, NAMES_MAX)])
         pulled = tuple(running.images) if images and "docker" in one.node.description.executors else ()
-        request = TryServices(tuple(to_try.get(one.node.id, ())), names, pulled)
+        published, others = to_try.get(one.node.id, ()), transfers.get(one.node.id, ())
+        request = TryServices((*published, *others), names, pulled)
         if request != TryServices():
             with suppress(SwarmError):  # an older version, or it has just gone, which the next examination tells
                 facts: ServiceFacts = await ask(manager, one.node, request, RelayServices(one.node.id, request))
-                found[one.node.id] = Tried(request.doors, names, pulled, facts)
+                found[one.node.id] = Tried(published, names, pulled, facts, others)
 
     await ask_all(answered, use)
     findings = [

@@ -37,6 +37,7 @@ class Check(StrEnum):
     MANAGER_BEHIND = "manager-behind"
     ROOT = "root"
     MANAGER_PORT = "manager-port"
+    TRANSFER_PORT = "transfer-port"
     TUNNEL = "tunnel"
     PACKETS = "packets"
     PACKET_SIZE = "packet-size"
@@ -199,7 +200,7 @@ class NodeFacts:
 
 @frozen
 class Door:
-    """A published port, as clients reach it through one node."""
+    """A TCP port of one node: a published one, or that for images and volumes."""
 
     entry: NodeId
     host: str

@@ -18,6 +18,7 @@ from swarm.model.objects import Task
 from swarm.model.states import TaskState
 from swarm.plan.doctor.facts import Check, Door, Finding, NameOnNetwork, ServiceFacts
 from swarm.plan.doctor.nodes import Examined
+from swarm.plan.doctor.sources import let_in
 from swarm.plan.doctor.words import listed, shortened, typed
 
 DOORS_MAX: Final = 100
@@ -57,10 +58,23 @@ def doors(entries: Sequence[Entry], ports: Sequence[int], askers: Sequence[Entry
     """The ports that each node tries. Everyone tries the next one in the ring; a node without another machine tries itself."""
     found: defaultdict[NodeId, list[Door]] = defaultdict(list)
     for at, entry in enumerate(entries):
-        others = (askers[(at + step) % len(askers)] for step in range(1, len(askers) + 1))
-        asker = next((other for other in others if other.host != entry.host), entry)
+        asker = _asker(at, entry, askers)
         found[asker.node_id] += [Door(entry.node_id, entry.host, port) for port in ports for _ in range(TRIES)]
     return found
+
+
+def transfer_doors(entries: Sequence[Entry], ports: Mapping[NodeId, int]) -> Mapping[NodeId, list[Door]]:
+    """The ports for images and volumes that each node tries. `ports` has 0 for a node that has nothing to give."""
+    found: defaultdict[NodeId, list[Door]] = defaultdict(list)
+    for at, entry in enumerate(entries):
+        if ports[entry.node_id] and (asker := _asker(at, entry, entries)) != entry:
+            found[asker.node_id].append(Door(entry.node_id, entry.host, ports[entry.node_id]))
+    return found
+
+
+def _asker(at: int, entry: Entry, askers: Sequence[Entry]) -> Entry:
+    others = (askers[(at + step) % len(askers)] for step in range(1, len(askers) + 1))
+    return next((other for other in others if other.host != entry.host), entry)
 
 
 @frozen
@@ -71,6 +85,8 @@ class Tried:
     names: Sequence[NameOnNetwork]
     images: Sequence[str]
     facts: ServiceFacts
+    transfers: Sequence[Door] = ()
+    """Ports for images and volumes. Their answers follow those of `doors`."""
 
 
 def service_findings(
@@ -79,6 +95,7 @@ def service_findings(
     """What clients of the services would meet."""
     names = {one.node.id: one.name for one in examined}
     yield from _door_findings(names, list(tried.values()), {port.published: port for port in ports})
+    yield from _transfer_findings(examined, tried)
     for id, each in tried.items():
         node = names[id]
         broken = [(asked, why) for asked, why in zip(each.names, each.facts.names, strict=False) if why]
@@ -91,6 +108,25 @@ def service_findings(
             if why:
                 text = f"it cannot get the image {image} from its registry: {shortened(why)}"
                 yield Finding(Check.IMAGE, text, f"docker pull {typed(image)}", node, on=node)
+
+
+def _transfer_findings(examined: Sequence[Examined], tried: Mapping[NodeId, Tried]) -> Iterator[Finding]:
+    """They are suggestions, since a node behind address translation is meant to only receive."""
+    ends = {one.node.id: one for one in examined}
+    answers = (
+        (ends[id].name, door, why)
+        for id, each in tried.items()
+        for door, why in zip(each.transfers, each.facts.doors[len(each.doors) :], strict=False)
+    )
+    remedies: dict[tuple[int, bool], str] = {}
+    for asker, door, why in answers:
+        if why:
+            end = ends[door.entry]
+            if (kind := (door.port, end.has_firewalld)) not in remedies:
+                nodes = [one.node for one in examined]
+                remedies[kind] = let_in(f"-p tcp --dport {door.port}", nodes, has_firewalld=end.has_firewalld)
+            text = f"{asker} cannot get images and volumes from this node: TCP port {door.port}: {shortened(why)}"
+            yield Finding(Check.TRANSFER_PORT, text, remedies[kind], end.name, end.name, (asker,), is_suggestion=True)
 
 
 @frozen

@@ -16,6 +16,7 @@ from swarm.plan.doctor.facts import Check, KernelTable, MachineFacts, TableName
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import draw_faults, heal, manager
+from swarm.testing.sim.images import sharing_images
 from swarm.testing.sim.machine import SimClock
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService, ListNodes, UpdateNode
@@ -23,6 +24,7 @@ from swarm.wire.messages.doctor import Examination, ExamineCluster, ExamineNode,
 from swarm.wire.messages.node import NodeStatusView
 from swarm.wire.routing.links import open_links
 from tests.sim.intruder import Deaf
+from tests.sim.plants.images import deploy
 from tests.sim.storm.locking import set_autolock
 
 
@@ -120,6 +122,24 @@ def test_a_port_that_is_closed_at_one_node_is_found_there() -> None:
         assert (await examine(world, "m2", "m1")).findings == ()
 
     assert run_world("doctor and a dead port", story).violations == []
+
+
+def test_a_closed_port_for_images_is_found_at_a_node_that_has_some() -> None:
+    async def story(world: World) -> None:
+        world.executors = sharing_images(world)
+        await world.boot(managers=3, workers=1)
+        await world.converge(within_s=60)
+        await deploy(world, 1)
+        await world.converge(within_s=60)
+        assert (await examine(world, "m2")).findings == ()
+        nodes = [view.node.description for view in await world.ask("m1", ListNodes())]
+        name = next(node.hostname for node in nodes if node.images)
+        world.network.closed.add(f"{name}:4243")
+        (finding,) = (await examine(world, "m2")).findings
+        assert (finding.check, finding.on, finding.is_suggestion) == (Check.TRANSFER_PORT, name, True)
+        assert finding.remedy.startswith("iptables -I INPUT -p tcp --dport 4243 -s ")
+
+    assert run_world("doctor and the port for images", story).violations == []
 
 
 def test_a_manager_that_others_cannot_connect_to_is_found() -> None:
