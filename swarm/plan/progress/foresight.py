@@ -2,7 +2,7 @@
 
 Time jumps from one decision to the next, and nodes do at once what they are told (`agents.py`). Only the tasks of those machines
 are reported, not what goes on anyway. A lost machine falls silent now; the managers find that out as they always do, after
-three heartbeats. Without a quorum they decide nothing.
+three heartbeats, or later if the leader is lost too. Without a quorum they decide nothing.
 """
 
 from __future__ import annotations
@@ -21,7 +21,13 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.store import Store
 from swarm.plan.moves.planner import MovesPlanner
 from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, Leases
-from swarm.plan.nodes.liveness import GRACE_PERIODS
+from swarm.plan.nodes.liveness import (
+    FINDING_PERIOD_S_MIN,
+    FINDING_PERIODS,
+    GRACE_PERIODS,
+    GRACE_PERIODS_UNKNOWN,
+    period_for,
+)
 from swarm.plan.nodes.patience import patience_s
 from swarm.plan.order.planner import OrderPlanner
 from swarm.plan.progress.agents import Agents
@@ -106,34 +112,46 @@ def _play(rehearsal: Rehearsal, happening: Happening, before: Sequence[Task]) ->
     """Have it happen, and go on until the tasks of those machines have a place or no hope."""
     store, began = rehearsal.store, rehearsal.now
     cluster = store.cluster
-    silent_s = GRACE_PERIODS * cluster.settings.heartbeat_period_s if cluster is not None else 0.0
+    missed_s, silent_s = _noticed_s(store, happening)
     services = {task.service_id: store.service(task.service_id) for task in before}
     waits = [patience_s(service.spec, cluster) or 0.0 for service in services.values() if service is not None]
     end = began + max([silent_s, *waits]) + SETTLING_S
-    declared_down = Instant(began + silent_s) if happening.lost else None
+    noticed = [(began + missed_s, NodeState.DISCONNECTED), (began + silent_s, NodeState.DOWN)] if happening.lost else []
     specs = {(it.service_id, it.revision): store.spec_of(it) for it in before if it.node_id in happening.lost}
     leases, leases_end = Leases(began), sorted(_leases_end(specs.values(), cluster, began, silent_s))
     agents = Agents(rehearsal, store.tasks())
-    rehearsal.commit([tuple(_first(store, happening, began))])
+    if first := tuple(_first(store, happening)):
+        rehearsal.commit([first])
     for _ in range(ROUNDS_MAX):
+        if noticed and noticed[0][0] <= rehearsal.now:
+            rehearsal.commit([tuple(_with_state(store, happening.lost, noticed.pop(0)[1], rehearsal.now))])
         yield from rehearsal.settling()
         if (yield from agents.obey()):
             continue
-        if declared_down is None and all(_is_settled(store, task) for task in before):
+        if not noticed and all(_is_settled(store, task) for task in before):
             return
-        instants = [instant for instant in (rehearsal.next_wake(), declared_down, *leases_end) if instant is not None]
+        coming = (rehearsal.next_wake(), *(Instant(at) for at, _ in noticed), *leases_end)
+        instants = [instant for instant in coming if instant is not None]
         if not instants or min(instants) > end:
             return
         rehearsal.now = max(rehearsal.now, min(instants))
-        if declared_down is not None and declared_down <= rehearsal.now:
-            rehearsal.commit([tuple(_with_state(store, happening.lost, NodeState.DOWN, rehearsal.now))])
-            declared_down = None
-        if leases_end and leases_end[0] <= rehearsal.now:
+        if leases_end and leases_end[0] <= rehearsal.now and not (noticed and noticed[0][0] <= rehearsal.now):
             del leases_end[0]
             status = TaskStatus(TaskState.ORPHANED, at=rehearsal.now, applied_at=rehearsal.now)
             nodes = [node for id in sorted(happening.lost) if (node := store.node(id)) is not None]
             over = [task for node in nodes for task in leases.ended(store, node, rehearsal.now, rehearsal.now)]
             rehearsal.commit([(Advance(task.id, status=status),) for task in over])
+
+
+def _noticed_s(store: Store, happening: Happening) -> tuple[float, float]:
+    """Seconds after which a lost machine counts as DISCONNECTED, and as DOWN."""
+    if store.cluster is None:
+        return 0.0, 0.0
+    period_s = period_for(store.cluster.settings.heartbeat_period_s, sum(1 for _ in store.nodes()))
+    if not happening.loses_leader:
+        return 0.0, GRACE_PERIODS * period_s
+    period_s = max(period_s, FINDING_PERIOD_S_MIN)
+    return FINDING_PERIODS * period_s, GRACE_PERIODS_UNKNOWN * period_s
 
 
 def _leases_end(
@@ -144,8 +162,7 @@ def _leases_end(
     return {Instant(began + max(SUCCESSOR_AFTER_S, silent_s + (wait_s or 0.0))) for wait_s in waits}
 
 
-def _first(store: Store, happening: Happening, now: Instant) -> Iterator[Change]:
-    yield from _with_state(store, happening.lost, NodeState.DISCONNECTED, now)
+def _first(store: Store, happening: Happening) -> Iterator[Change]:
     for id in sorted(happening.drained - happening.lost):
         if (node := store.node(id)) is not None:
             yield Update(evolve(node, spec=evolve(node.spec, availability=Availability.DRAIN)))

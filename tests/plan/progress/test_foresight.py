@@ -44,7 +44,7 @@ def service_of(world: World, task: Task) -> str:
     return service.spec.name
 
 
-def foreseen(world: World, *, lost: str = "", drained: str = "", added: int = 0, leader: str = "a") -> Foresight:
+def foreseen(world: World, *, lost: str = "", drained: str = "", added: int = 0, leader: str = "") -> Foresight:
     version = world.store.version
     new = newcomers(next(iter(world.store.nodes())), added, 10, CountingIds("new"))
     happening = Happening(frozenset(map(NodeId, lost.split())), frozenset(map(NodeId, drained.split())), new)
@@ -85,12 +85,31 @@ def test_only_a_new_leader_waits_for_reports_of_what_a_task_comes_after() -> Non
     world = made(managers="a b c")
     world.create(spec("db", placement=Placement(constraints=("node.hostname == a",))))
     web = spec("web", placement=Placement(constraints=("node.hostname != a",)))
-    world.create(evolve(web, after=(Dependency("db"),)))
+    world.create(evolve(web, after=(Dependency("db"),), replace_after_s=0.0))
     world.pass_time(60)
     home = world.running("web")[0].node_id
-    assert [task.after_s for task in foreseen(world, lost=home).tasks] == [3 * HEARTBEAT_S]
+    assert [task.after_s for task in foreseen(world, lost=home).tasks] == [0.0]
     assert [task.after_s for task in foreseen(world, drained=home).tasks] == [0.0]
     assert [task.after_s for task in foreseen(world, lost=home, leader=home).tasks] == [LED_S]
+
+
+@pytest.mark.parametrize(("patience_s", "after_s"), [(None, 30.0), (0.0, 10.0)])
+def test_a_new_leader_gives_the_former_one_time_to_find_it(patience_s: float | None, after_s: float) -> None:
+    world = made(managers="a b c")
+    world.create(evolve(spec("db"), replace_after_s=patience_s))
+    world.pass_time(60)
+    home = world.running("db")[0].node_id
+    found = foreseen(world, lost=home, leader=home)
+    assert [task.after_s for task in found.tasks] == [outage.seconds for outage in found.outages] == [after_s]
+
+
+def test_a_large_cluster_notices_a_loss_later() -> None:
+    """Its heartbeats are rarer."""
+    world = made(" ".join(["a", *(f"n{number}" for number in range(319))]))
+    world.create(spec("db", placement=Placement(constraints=("node.hostname != a",))))
+    world.pass_time(60)
+    (task,) = foreseen(world, lost=world.running("db")[0].node_id).tasks
+    assert task.after_s == pytest.approx(3 * 4.0)
 
 
 def test_without_a_quorum_nothing_is_replaced() -> None:
