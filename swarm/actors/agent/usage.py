@@ -22,9 +22,9 @@ from swarm.executors.measuring import Consumption
 from swarm.http.client import BadAnswer, fetch, read
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskStatus
-from swarm.model.specs import Measure, ScaleMetric
+from swarm.model.specs import ContainerSpec, Measure, RuntimeSpec, ScaleMetric
 from swarm.model.specs.autoscale import LOCAL_HOSTS
-from swarm.model.states import TaskState
+from swarm.model.states import NetworkMode, TaskState
 from swarm.model.usage import TaskUsage
 from swarm.plan.autoscale import PERIOD_S
 from swarm.runtime import SwarmError
@@ -137,7 +137,8 @@ class UsageKeeper:
         try:
             with trio.fail_after(ANSWER_S):
                 if metric.measure is Measure.URL:
-                    text = await _page(metric.source, task.status.published_at)
+                    runtime, known = task.workload.spec.task.runtime, task.status.published_at
+                    text = await _page(metric.source, "" if metric.is_shared else own_address(runtime, known))
                 else:
                     text = await self._said(task.workload, metric.source)
             return number_in(text)
@@ -172,12 +173,19 @@ def number_in(text: str) -> float:
     return value
 
 
-async def _page(url: str, own_address: str) -> str:
+def own_address(runtime: RuntimeSpec, published_at: str) -> str:
+    """Where a task's `localhost` is; empty for the node's own. Raises `ExecutorError` where the node cannot reach it."""
+    if not published_at and isinstance(runtime, ContainerSpec) and runtime.network is not NetworkMode.HOST:
+        raise ExecutorError("its container has no address of its own")
+    return published_at
+
+
+async def _page(url: str, address: str) -> str:
     """The content of a page. `localhost` is the task, whose container has an address of its own."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     is_tls = parts.scheme == "https"
-    dialled = own_address if host in LOCAL_HOSTS and own_address else host
+    dialled = address if host in LOCAL_HOSTS and address else host
     port = parts.port or (443 if is_tls else 80)
     stream: trio.abc.Stream
     if is_tls:

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+import pytest
 import trio
 
 from swarm.actors.agent.session import SessionUp
-from swarm.actors.agent.usage import MeasuredTask, UsageKeeper
-from swarm.executors.base import Workload
+from swarm.actors.agent.usage import MeasuredTask, UsageKeeper, own_address
+from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.http.messages import Answer, HttpRequest, text_response
 from swarm.http.server import Server
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import TaskStatus
-from swarm.model.specs import Measure, ProcessSpec, ScaleMetric, ServiceSpec, TaskSpec
-from swarm.model.states import TaskState
+from swarm.model.specs import ContainerSpec, Measure, ProcessSpec, ScaleMetric, ServiceSpec, TaskSpec
+from swarm.model.states import NetworkMode, TaskState
 from swarm.testing.doubles.probe import ProbeRef
 from swarm.testing.executor import SimulatedExecutor, SimulatedMachine
 from swarm.wire.messages.usage import ReportUsage, ToMeasure
@@ -58,3 +59,12 @@ async def test_a_page_that_cannot_be_asked_for_costs_nobody_else_the_number() ->
         )
         assert found == (3.0, None, 7.0, None, None)
         nursery.cancel_scope.cancel()
+
+
+def test_the_node_does_not_answer_for_a_container_without_an_address() -> None:
+    """Such as one with the network of another."""
+    assert own_address(ContainerSpec("web"), "10.64.0.2") == "10.64.0.2"
+    assert own_address(ContainerSpec("web", network=NetworkMode.HOST), "") == ""
+    assert own_address(ProcessSpec(("true",)), "") == ""
+    with pytest.raises(ExecutorError, match="no address of its own"):
+        own_address(ContainerSpec("web"), "")
