@@ -120,6 +120,15 @@ def _changed_service(view: StoreView, person: Person, message: control.UpdateSer
     _check_spec(view, person, message.spec, former)
 
 
+def _rolled_back(view: StoreView, person: Person, message: control.RollbackService) -> None:
+    """The way back is a change like any other, or it would return what an admin has taken away."""
+    service = find_service(view, message.who)
+    require_own(person, service.spec.name)
+    number = service.previous if message.to_revision is None else message.to_revision
+    if number is not None and (revision := view.revision(service.id, number)) is not None:
+        _check_spec(view, person, revision.spec, service.spec)
+
+
 def _check_spec(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> None:
     """Refuse a spec that reaches into other stacks, or to the node. What an admin has set may stay as it is."""
     if person.access is Access.ADMIN:
@@ -229,7 +238,7 @@ RULES: Final[dict[type, Rule]] = {
     secrets.ReadConfig: _READ,
     control.CreateService: Rule(Access.DEPLOYER, _new_service),
     control.UpdateService: Rule(Access.DEPLOYER, _changed_service),
-    control.RollbackService: Rule(Access.DEPLOYER, _mine(_service)),
+    control.RollbackService: Rule(Access.DEPLOYER, _rolled_back),
     control.RemoveService: Rule(Access.DEPLOYER, _mine(_service)),
     runs.StartRun: Rule(Access.DEPLOYER, _mine(_service)),
     programs.RunProgram: Rule(Access.DEPLOYER, _program),

@@ -8,6 +8,7 @@ import pytest
 from attrs import evolve
 
 from swarm.actors.control.permissions import Gate, permit, rule_for, veil
+from swarm.actors.control.services.writes import update_service
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.programs import Program
 from swarm.model.changes import Create, Update
@@ -40,6 +41,7 @@ from swarm.wire.messages.control import (
     ListRevisions,
     ListServices,
     RemoveService,
+    RollbackService,
     ServiceView,
     UpdateService,
 )
@@ -178,6 +180,24 @@ def test_a_new_metric_gives_no_power(world: World, name: str, metric: ScaleMetri
     update = UpdateService(service.id, Version(0), evolve(service.spec, autoscale=Autoscale(1, 2, (metric,))))
     assert is_refused(world, ANNA, update) is refused
     assert not is_refused(world, evolve(ANNA, has_power=True), update)
+
+
+@pytest.mark.parametrize("to", [None, RevisionNumber(1)])
+@pytest.mark.parametrize(
+    ("former", "refused"),
+    [
+        (spec("shop_old", evolve(IMAGE, isolation=Isolation(privileged=True))), True),
+        (spec("shop_old", networks=(NetworkUse("bank_back"),)), True),
+        (spec("shop_old", ContainerSpec("httpd")), False),
+    ],
+)
+def test_a_rollback_brings_back_nothing_that_an_admin_has_taken_away(
+    world: World, former: ServiceSpec, refused: bool, to: RevisionNumber | None
+) -> None:
+    service = world.store.service(world.service(former))
+    world.apply(update_service(world.store, service.id, service.version, spec("shop_old"), "", Instant(1.0)))
+    assert is_refused(world, ANNA, RollbackService("shop_old", to)) is refused
+    assert not is_refused(world, ROOT, RollbackService("shop_old", to))
 
 
 def test_a_removed_person_and_an_old_certificate_are_refused(world: World) -> None:
