@@ -30,6 +30,7 @@ from tests.sim.plants import (
     lost,
     mesh,
     places,
+    programs,
     raft,
     rebalancing,
     roots,
@@ -54,7 +55,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *places.PLANTS, *state.PLANTS, *field.PLANTS, *lost.PLANTS, *mesh.PLANTS, *roots.PLANTS, *locks.PLANTS,
         *tunnels.PLANTS, *scaling.PLANTS, *leases.PLANTS, *leases.WHILE_CUT_OFF, *rebalancing.PLANTS, *images.PLANTS,
         *volume_plants.PLANTS, *copies.PLANTS, *copies.WITH_A_WORD, *companions.PLANTS, *drivers.PLANTS,
-        *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS,
+        *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *programs.PLANTS,
     )
 }  # fmt: skip
 
@@ -93,6 +94,7 @@ STORIES = {
     **dict.fromkeys((it.__name__.replace("_", "-") for it in companions.PLANTS), companions.behind_a_vpn),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in drivers.PLANTS), drivers.one_disk),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in volume_plants.MOVES), volume_plants.drained),
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in programs.PLANTS), programs.entered),
     "done-is-run-again": places.drained,
     "limit-per-node-ignored": places.crowded,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in rebalancing.PLANTS), rebalancing.joined_late),
