@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
@@ -97,11 +98,13 @@ def _request(wanted: EventsQuery, now: float) -> FollowEvents:
 
 
 def instant_of(flag: str, text: str | None, now: float) -> Instant | None:
-    """Seconds since 1970, from `10m` (ago), an ISO time, or a number of seconds since 1970."""
+    """Seconds since 1970, from `10m` (ago), `03:00` (the latest), an ISO time, or a number of seconds since 1970."""
     if text is None:
         return None
     if text.isdecimal() and len(text) > 8:
         return Instant(float(text))
+    if re.fullmatch(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}", text):
+        return _latest(now, *map(int, text.split(":")))
     try:
         return Instant(datetime.fromisoformat(text).timestamp())
     except ValueError:
@@ -109,7 +112,13 @@ def instant_of(flag: str, text: str | None, now: float) -> Instant | None:
     try:
         return Instant(now - duration_s(text))
     except ValueError as error:
-        raise ValueError(f"{flag}: {error}") from None
+        raise ValueError(f"{flag}: {error}; or a time, as in 03:00 or 2026-01-31T03:00") from None
+
+
+def _latest(now: float, hour: int, minute: int, second: int = 0) -> Instant:
+    """When this machine's clock last showed that time."""
+    today = datetime.fromtimestamp(now).replace(hour=hour, minute=minute, second=second, microsecond=0)
+    return Instant((today if today.timestamp() <= now else today - timedelta(days=1)).timestamp())
 
 
 def _position(text: str) -> tuple[int, int]:
