@@ -26,6 +26,8 @@ from swarm.wire.messages.volumes import (
 
 LOOK_S = 0.5
 """Between two looks at a move."""
+STUCK_S = 30.0
+"""A copy that fails after so long is shown in the list. Its first try may come before the other node has heard of it."""
 
 
 def list_volumes(context: Context, stale: bool, now: float) -> None:
@@ -49,6 +51,9 @@ def list_volumes(context: Context, stale: bool, now: float) -> None:
 def _copies(view: VolumeView, now: float) -> str:
     """Where copies are, and how old: `w2, 3 min old`."""
     kept = [f"{copy.hostname}, {output.age(now, copy.at)} old" for copy in view.volume.copies.kept]
+    round = view.volume.copies.round
+    if kept and round is not None and round.error and now > round.began_at + STUCK_S:
+        kept.append(f"the next one fails: see `swarm volume inspect {view.volume.name}`")
     if not kept and view.volume.copies.rule.count:
         kept = [view.trouble or "the first one is being made"]
     return "; ".join(kept)

@@ -114,7 +114,7 @@ class NodeVolumes:
         """Have copies take the place of their volumes."""
 
         def report(error: str, found: dict[str, Any]) -> ReportCopyUsed:
-            return ReportCopyUsed(task.moment, error)
+            return ReportCopyUsed(task.moment, error, found.get("kind") == "gone")
 
         order = {"volumes": task.volumes, "moment": task.moment, "date": task.date}
         await self._carry_out(f"the use of the copy of {', '.join(task.volumes)}", "use-copy", order, report)

@@ -114,9 +114,8 @@ class VolumeMoves(OperatorsActor):
         target = NodeId(turn.caller.node_id) or self._me
 
         def decide(view: StoreView) -> tuple[Group, Read[None]]:
-            return recovered(
-                view, request.moment, target, self._clock.now(), bounded_text(request.error)
-            ), lambda _: None
+            now, error = self._clock.now(), bounded_text(request.error)
+            return recovered(view, request.moment, target, now, error, is_gone=request.is_gone), lambda _: None
 
         self._write(turn, decide)
 

@@ -70,19 +70,27 @@ def newest(view: StoreView, group: Sequence[Volume]) -> Copy | None:
     return max(usable, key=lambda copy: copy.at, default=None)
 
 
-def recovered(view: StoreView, moment: str, target: NodeId, now: Instant, error: str = "") -> Group:
-    """The changes after a node has told that its copy is in place, or why not. Nothing if it comes late or twice."""
+def recovered(
+    view: StoreView, moment: str, target: NodeId, now: Instant, error: str = "", *, is_gone: bool = False
+) -> Group:
+    """The changes after a node has told that its copy is in place, or why not. Nothing if it comes late or twice.
+
+    A copy that is gone is forgotten, so that the next newest one is tried.
+    """
     changes = list[Update]()
     for volume in list(view.volumes.all()):
         copies, recovery = volume.copies, volume.copies.recovery
         if recovery is None or (recovery.moment, recovery.node_id) != (moment, target):
+            continue
+        kept = tuple([copy for copy in copies.kept if copy.node_id != target])
+        if is_gone:
+            changes.append(Update(evolve(volume, copies=evolve(copies, recovery=None, kept=kept))))
             continue
         if error:
             changes.append(Update(evolve(volume, copies=evolve(copies, recovery=evolve(recovery, error=error)))))
             continue
         name = f"{volume.name}.lost-{day_of(now)}"
         lost = [LostData(home.node_id, home.hostname, name) for home in volume.homes]
-        kept = tuple([copy for copy in copies.kept if copy.node_id != target])
         copies = evolve(copies, recovery=None, kept=kept, lost=(*copies.lost, *lost)[-LOST_MAX:])
         changes.append(Update(evolve(volume, homes=(Home(target, node_name(view, target)),), copies=copies)))
     return tuple(changes)

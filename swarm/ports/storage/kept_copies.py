@@ -18,7 +18,7 @@ from attrs import define, field
 
 from swarm.ports.storage import disk
 from swarm.ports.storage.tree_copy import PART_BYTES, CopyBroken, Sender
-from swarm.ports.storage.tree_files import is_empty, link_tree, remove
+from swarm.ports.storage.tree_files import is_empty, link_tree, remove, sync
 
 _COPY: Final = "_copy-"
 _PART: Final = "_part"
@@ -27,18 +27,56 @@ _USED: Final = "_used-"
 _ASIDE: Final = "_aside"
 _REPLACEABLE: Final = "_replaceable"
 """Marks data that a move may overwrite. It has the ticket of the only move that may, or is empty."""
+_ORIGIN: Final = "_origin"
+"""Has a random name of the volume. It is deleted with the volume, so one that the engine makes anew gets another."""
+_SOURCE: Final = "_source"
+"""Has the host that the last copy came from, and the volume's origin there."""
 
 
 def let_replace(data: Path, ticket: str = "") -> None:
     """From now on any move may overwrite the volume's data, or only the one with this ticket."""
     _remove_beside(data, _USED)
-    disk.replace_bytes(str(data.with_name(_REPLACEABLE)), ticket.encode())
+    _note(data.with_name(_REPLACEABLE), ticket)
 
 
 def is_replaceable(data: Path, ticket: str) -> bool:
     """Whether the move with this ticket destroys nothing there that exists nowhere else."""
     mark = data.with_name(_REPLACEABLE)
     return is_empty(data) or (mark.exists() and mark.read_text() in ("", ticket))
+
+
+def _note(path: Path, text: str) -> None:
+    """Write a small file that a loss of power leaves whole."""
+    new = path.with_suffix(".new")
+    new.write_text(text)
+    sync(new)
+    new.replace(path)
+    sync(path.parent)
+
+
+def origin(data: Path, fresh: str) -> str:
+    """What tells a volume from others that had or get its name on this node. `fresh` if it is asked for the first time."""
+    mark = data.with_name(_ORIGIN)
+    try:
+        if not mark.exists():
+            _note(mark, fresh)
+    except OSError:
+        return ""  # a full disk is no reason to make no copy
+    return mark.read_text()
+
+
+def is_of_another(data: Path, moment: str, host: str, origin: str) -> bool:
+    """Whether this copy is here, and of a volume that this host had before the one with that origin."""
+    mark = data.with_name(_SOURCE)
+    if not has_copy(data, moment) or not mark.exists():
+        return False
+    source, _, before = mark.read_text().partition(" ")
+    return source == host and before not in ("", origin)
+
+
+def has_copy(data: Path, moment: str) -> bool:
+    """Whether the whole copy of that moment is here."""
+    return data.with_name(_COPY + moment).is_dir()
 
 
 def _remove_beside(data: Path, *beginnings: str, but: Path | None = None) -> None:
@@ -60,8 +98,9 @@ def begin(data: Path, base: str) -> tuple[Path, bool]:
     return part, is_based
 
 
-def finish(data: Path, moment: str) -> None:
-    """The copy that was begun is whole: give it its name."""
+def finish(data: Path, moment: str, host: str, origin: str) -> None:
+    """The copy that was begun is whole: give it its name, and note where it came from."""
+    _note(data.with_name(_SOURCE), f"{host} {origin}")
     os.replace(data.with_name(_PART), data.with_name(_COPY + moment))
     disk.sync_directory(str(data.parent))
 

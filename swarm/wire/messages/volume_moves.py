@@ -99,6 +99,8 @@ class ReportCopyUsed(Request[None]):
 
     moment: str
     error: str = ""
+    is_gone: bool = False
+    """Whether the node does not have them any more."""
 
 
 @wire_message("volumes.set_aside", to="volume-moves", at=At.LEADER, roles=NODES)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -34,8 +35,12 @@ class Engine:
         self.is_away = False
 
     async def volume_place(self, name: str) -> str:
-        (self.root / name / "_data").mkdir(parents=True, exist_ok=True)
+        if not (self.root / name).is_dir():
+            (self.root / name / "_data").mkdir(parents=True)
         return str(self.root / name / "_data")
+
+    async def find_volume(self, name: str) -> str:
+        return str(self.root / name / "_data") if (self.root / name).is_dir() else ""
 
     async def volume_users(self, name: str) -> list[str]:
         return self.users
@@ -78,10 +83,10 @@ class Pair:
         self.asked.append(f"{request.path}?{request.value('volume')}{request.value('hold') and 'hold'}")
         return await self.giver.answer(request)
 
-    async def copy(self, moment: str, base: str = "") -> dict[str, Any]:
+    async def copy(self, moment: str, base: str = "", source: str = "w1:1") -> dict[str, Any]:
         volumes = ["data", "log"]
-        assert await carried_out(self.giver.give, {"volumes": volumes, "ticket": moment, "target": "w2"}) == {}
-        order = {"volumes": volumes, "ticket": moment, "base": base, "source": "w1:1"}
+        await carried_out(self.giver.give, {"volumes": volumes, "ticket": moment, "target": "w2"})
+        order = {"volumes": volumes, "ticket": moment, "base": base, "source": source}
         return await carried_out(self.taker.take, order)
 
     def write(self, name: str, data: bytes) -> None:
@@ -89,7 +94,7 @@ class Pair:
 
     def kept(self, volume: str = "data") -> dict[str, dict[str, bytes]]:
         """The copies on the other node, with their files."""
-        found = sorted((self.folder / "there" / volume).iterdir())
+        found = sorted(filter(Path.is_dir, (self.folder / "there" / volume).iterdir()))
         return {one.name: {file.name: file.read_bytes() for file in one.iterdir()} for one in found}
 
 
@@ -238,3 +243,61 @@ async def test_containers_that_a_killed_process_left_paused_have_one_started(tmp
     note_paused(tmp_path / PAUSED, ["db.1.x"])
     assert TransferProcess("", tmp_path).has_images()
     assert MomentCopies(cast("LocalEngine", Engine(tmp_path)), cast("Dial", None), tmp_path).has_work
+
+
+@pytest.mark.parametrize("when", ["before the copy", "during the pause"])
+async def test_a_volume_that_was_deleted_replaces_no_copy(
+    when: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with pair(tmp_path) as them:
+        await them.copy("m1")
+        original = module.kept_copies.hold
+
+        def hold(*arguments: Any) -> Any:
+            (tmp_path / "here/data/_data/table").unlink()
+            held = original(*arguments)
+            shutil.rmtree(tmp_path / "here/data")
+            return held
+
+        if when == "before the copy":
+            shutil.rmtree(tmp_path / "here/data")
+        else:
+            monkeypatch.setattr(module.kept_copies, "hold", hold)
+        error = (await them.copy("m2", "m1"))["error"]
+        assert "volume data is not on its node" in error and "swarm node fence" in error
+        assert not (tmp_path / "here/data").exists() and not them.here.paused
+        assert them.kept()["_copy-m1"] == {"table": b"one"} and "_copy-m2" not in them.kept()
+
+
+async def test_a_volume_that_was_made_anew_replaces_no_copy_until_that_is_given_up(tmp_path: Path) -> None:
+    """The engine makes it for the next task, which writes a new database there."""
+    async with pair(tmp_path) as them:
+        await them.copy("m1")
+        shutil.rmtree(tmp_path / "here/data")
+        await them.here.volume_place("data")
+        them.write("data/_data/table", b"new")
+        them.taker = MomentCopies(cast("LocalEngine", them.there), them.dial, tmp_path / "take")
+        error = (await them.copy("m2", "m1", "w1:2"))["error"]
+        assert "volume data was deleted on its node and made anew" in error and "`docker volume rm data`" in error
+        assert them.kept() == {"_copy-m1": {"table": b"one"}, "_data": {}}
+        shutil.rmtree(tmp_path / "there/data")
+        assert "error" not in await them.copy("m2", "m1") and them.kept()["_copy-m2"] == {"table": b"new"}
+
+
+async def test_copies_go_on_from_another_node(tmp_path: Path) -> None:
+    """After a move, a loss or `--home`."""
+    async with pair(tmp_path) as them:
+        await them.copy("m1")
+        shutil.rmtree(tmp_path / "here/data")
+        await them.here.volume_place("data")
+        assert "error" not in await them.copy("m2", "m1", "w3:1")
+
+
+@pytest.mark.parametrize(("moment", "base"), [("m1", ""), ("m2", "m1")])
+async def test_a_copy_that_was_deleted_is_made_again(moment: str, base: str, tmp_path: Path) -> None:
+    """Before the managers have heard of it, or afterwards."""
+    async with pair(tmp_path) as them:
+        await them.copy("m1")
+        shutil.rmtree(tmp_path / "there/log")
+        assert "error" not in await them.copy(moment, base)
+        assert them.kept("log")[f"_copy-{moment}"] == {"wal": b"1"}

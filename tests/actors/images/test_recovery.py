@@ -26,6 +26,7 @@ class Node:
     def write(self, path: str, text: str) -> None:
         (self.folder / path).parent.mkdir(parents=True, exist_ok=True)
         (self.folder / path).write_text(text)
+        (self.folder / Path(path).parts[0] / "_data").mkdir(exist_ok=True)
 
     def files(self) -> dict[str, str]:
         found = [path for path in self.folder.rglob("*") if path.is_file() and path.name != "_replaceable"]
@@ -76,7 +77,11 @@ async def test_what_a_move_has_begun_to_replace_is_the_copy_no_longer(node: Node
 
 
 async def test_a_copy_that_somebody_deleted_is_missed(node: Node) -> None:
-    assert "somebody has deleted it" in (await node.use("log"))["error"]
+    node.write("data/_data/table", "of an earlier time")
+    before = node.files()
+    found = await node.use("data", "log")
+    assert found["kind"] == "gone" and "the copy of volume log is not there any more" in found["error"]
+    assert node.files() == before and not (node.folder / "log").exists(), "all of them are put in place, or none"
     node.engine.users = ["dump"]
     assert await node.use("data") == {"error": "dump still writes to volume data", "kind": "used"}
 
@@ -111,3 +116,8 @@ async def test_a_loss_of_power_while_data_are_set_aside_loses_nothing(
     monkeypatch.undo()
     assert (await node.set_aside())["name"].startswith("data.lost-2026-12-24")
     assert "newer" in node.files().values() and list((node.folder / "data/_data").iterdir()) == []
+
+
+async def test_a_node_that_comes_back_without_the_volume_gets_no_empty_one(node: Node) -> None:
+    assert await carried_out(node.recovery.set_aside, {"volume": "log", "name": "log.lost"}) == {"name": ""}
+    assert not (node.folder / "log").exists()

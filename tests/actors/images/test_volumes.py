@@ -29,8 +29,12 @@ class Engine:
         self.users: list[str] = []
 
     async def volume_place(self, name: str) -> str:
-        (self.root / name / "_data").mkdir(parents=True, exist_ok=True)
+        if not (self.root / name).is_dir():
+            (self.root / name / "_data").mkdir(parents=True)
         return str(self.root / name / "_data")
+
+    async def find_volume(self, name: str) -> str:
+        return str(self.root / name / "_data") if (self.root / name).is_dir() else ""
 
     async def volume_users(self, name: str) -> list[str]:
         return self.users
@@ -65,6 +69,7 @@ class Pair:
 async def pair(folder: Path, **options: bool) -> AsyncGenerator[Pair, None]:
     async with trio.open_nursery() as nursery:
         found = Pair(folder, nursery, **options)
+        await found.here.volume_place("data")
         await found.give()
         (folder / "here" / "data" / "_data" / "table").write_bytes(os.urandom(300_000))
         yield found
@@ -96,7 +101,7 @@ async def test_the_node_that_gets_nothing_is_told_why(tmp_path: Path, monkeypatc
         async def nowhere(name: str) -> str:
             return "/no/such/directory"
 
-        monkeypatch.setattr(them.here, "volume_place", nowhere)
+        monkeypatch.setattr(them.here, "find_volume", nowhere)
         order = {"volume": "data", "ticket": "next"}
         assert "it has to run as root" in (await carried_out(them.giver.give, order))["error"]
         assert "it has to run as root" in (await them.take(ticket="next"))["error"]
@@ -204,3 +209,28 @@ async def test_data_leave_a_disk_that_is_full(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         (tmp_path / "here/data/_replaceable").mkdir()  # so that nothing can be noted there
         assert await them.take() == await them.take("last") == {}
+
+
+@pytest.mark.parametrize("when", ["before the move", "before the last pass"])
+async def test_a_volume_that_was_deleted_does_not_move_as_an_empty_one(when: str, tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        if when == "before the last pass":
+            assert await them.take() == {}
+        shutil.rmtree(tmp_path / "here/data")
+        ticket = "next" if when == "before the move" else "t"
+        await carried_out(them.giver.give, {"volume": "data", "ticket": ticket})
+        error = (await them.take("last", ticket))["error"]
+        assert "volume data is not on its node" in error and "`swarm volume update data --home NODE`" in error
+        assert not (tmp_path / "here/data").exists()
+        assert (tmp_path / "there/data").exists() == (when == "before the last pass")
+
+
+async def test_a_target_whose_volume_was_deleted_gets_everything_again(tmp_path: Path) -> None:
+    """Changes alone would make a file of zeros."""
+    async with pair(tmp_path) as them:
+        assert await them.take() == {}
+        shutil.rmtree(tmp_path / "there/data")
+        with (tmp_path / "here/data/_data/table").open("r+b") as file:
+            file.write(b"changed")
+        assert await them.take("last") == {}
+        assert (tmp_path / "there/data/_data/table").read_bytes() == (tmp_path / "here/data/_data/table").read_bytes()

@@ -270,3 +270,24 @@ def test_whatever_happens_one_node_runs_with_all_that_its_copy_had(
         world.go_on()
     assert world.problems == [] and len(world.where()) == 1 == len(world.homes())
     assert everything <= {id for data in world.disks.values() for id in data}, "nothing that was written is deleted"
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_copy_that_its_node_has_no_longer_is_forgotten(count: int) -> None:
+    """The next one takes its place, or `svc why` says that there is none."""
+    world, home, _ = copying("w1 w2 w3", count=count)
+    for _ in range(count):
+        world.keep()
+        world.tell_copies()
+        world.pass_time(1)
+    newest, *older = world.volume().copies.kept
+    world.lose(home)
+    world.fence(home)
+    world.pass_time(10)
+    world.commit_all(recovered(world.store, newest.moment, newest.node_id, world.now, "deleted", is_gone=True))
+    world.go_on()
+    if older:
+        assert world.where() == [older[0].hostname] and not world.problems
+    else:
+        found = why(world)
+        assert world.homes() == [home] and found is not None and found.text.endswith("there is no copy")

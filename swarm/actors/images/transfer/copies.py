@@ -1,5 +1,6 @@
 """Makes copies of volumes on another node, each of one moment: `GET /copies/TICKET?volume=NAME&have=N` over mutual TLS.
 
+    ?origins=1             by volume, what tells it from another one of its name; refused if one is missing
     ?volume=NAME&have=N    a pass, as `ports/storage/tree_copy.py` writes it, while programs write
     ?hold=1                pauses the containers, keeps what has changed in all of the volumes, and lets the containers go on
     ?volume=NAME&held=1    what was kept
@@ -23,14 +24,16 @@ from attrs import define, field
 
 from swarm.actors.images.transfer.client import PAUSED
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine
-from swarm.actors.images.transfer.volumes import Dial, asked, message_of, place_of, receive
+from swarm.actors.images.transfer.volumes import Dial, asked, message_of, place_of, receive, source_of
 from swarm.http.client import read
 from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.ports import threads
+from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk, kept_copies
 from swarm.ports.storage.kept_copies import Held
 from swarm.ports.storage.tree_copy import CopyBroken, Receiver, Sender
 from swarm.runtime.scope import to_the_end
+from swarm.wire.addresses import split_address
 
 log = logging.getLogger("swarm.volumes")
 
@@ -42,6 +45,8 @@ PAUSE_S_MAX: Final = 10.0
 SHORT_S: Final = 1.0
 """Passes are repeated until one takes no longer, so that little is left for the pause."""
 PASSES_MAX: Final = 4
+ORIGIN_BYTES: Final = 8
+FROM_COPY: Final = "to start from the last copy, switch that node off and run `swarm node fence` with its name"
 
 
 @define
@@ -61,6 +66,8 @@ class MomentCopies:
         self._folder = folder
         self._given: dict[str, Given] = {}
         """By ticket. One for each target, which the next ticket replaces."""
+        self._obstacles: dict[str, tuple[str, str]] = {}
+        """By the first volume: a ticket, and why this node cannot give for it. The other node tells the managers."""
         self._senders: dict[tuple[str, str], Sender] = {}
         """By target and volume: they know what the target has."""
         self._taken: dict[str, tuple[str, Receiver]] = {}
@@ -80,7 +87,12 @@ class MomentCopies:
         """Let the holder of the ticket get the volumes. Earlier tickets for one of them end."""
         ticket, names = order["ticket"], order["volumes"]
         if ticket not in self._given:
-            places = {name: await place_of(self._engine, name) for name in names}
+            try:
+                places = {name: await self._source(name) for name in names}
+            except (CopyBroken, EngineError) as error:
+                self._obstacles[min(names)] = ticket, str(error)
+                raise
+            self._obstacles.pop(min(names), None)
             for other in [other for other, given in self._given.items() if given.senders.keys() & {*names}]:
                 kept_copies.forget(self._given.pop(other).held.values())
             senders = {}
@@ -93,13 +105,18 @@ class MomentCopies:
 
     async def answer(self, request: HttpRequest) -> Answer:
         """Answer another node."""
-        given = self._given.get(request.path.removeprefix(PREFIX))
+        ticket = request.path.removeprefix(PREFIX)
+        given = self._given.get(ticket)
         if given is None:
-            return Refusal(403, "no copy of these volumes is made now")
-        if request.value("hold"):
+            return Refusal(403, dict(self._obstacles.values()).get(ticket, "no copy of these volumes is made now"))
+        if request.value("hold") or request.value("origins"):
             try:
-                return json_response({"paused_s": await self._hold(given)})
+                paused_s = await self._hold(given) if request.value("hold") else 0.0
+                # After the pause, since a volume without containers may be deleted while it is read.
+                return json_response({"paused_s": paused_s, "origins": await self._origins(given)})
             except (CopyBroken, EngineError, OSError) as error:
+                kept_copies.forget(given.held.values())
+                given.held = {}
                 return Refusal(409, str(error))
         name = request.value("volume")
         if name not in given.senders:
@@ -108,6 +125,16 @@ class MomentCopies:
             return Response(200, (), self._parts(given.senders[name].parts(int(request.value("have", "0")))))
         held = given.held.pop(name, None)
         return Refusal(409, "it was not kept") if held is None else Response(200, (), self._parts(held.parts()))
+
+    async def _source(self, name: str) -> Path:
+        advice = f"restore it there, or name the node that has it with `swarm volume update {name} --home NODE`"
+        return await source_of(self._engine, name, f"{advice}; or, {FROM_COPY}")
+
+    async def _origins(self, given: Given) -> dict[str, str]:
+        fresh = SystemEntropy().bytes(ORIGIN_BYTES).hex()
+        return {
+            name: await threads.run_sync(kept_copies.origin, await self._source(name), fresh) for name in given.senders
+        }
 
     async def _parts(self, parts: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
         while (part := await threads.run_sync(next, parts, b"", limiter=self._busy)) != b"":
@@ -174,9 +201,16 @@ class MomentCopies:
         """Make a copy, beside the one that `base` names. Returns its age, and for how long containers were paused."""
         names, ticket = sorted(order["volumes"]), order["ticket"]
         whole = self._whole.get(names[0])
-        if whole is not None and whole[0] == ticket:
+        if whole is not None and whole[0] == ticket and await self._has_copies(names, ticket):
             return {"age_s": trio.current_time() - whole[1], "paused_s": whole[2]}
+        host, origins = split_address(order["source"])[0], (await self._ask(order, origins=1))["origins"]
         places = {name: await place_of(self._engine, name) for name in names}
+        for name, place in places.items():
+            if await threads.run_sync(kept_copies.is_of_another, place, order["base"], host, origins[name]):
+                raise CopyBroken(
+                    f"volume {name} was deleted on its node and made anew, so the last copy is kept; to go on with the new "
+                    f"data, run `docker volume rm {name}` on the node with the copy; or, {FROM_COPY}"
+                )
         receivers = {name: await self._begin(name, place, order) for name, place in places.items()}
         for _ in range(PASSES_MAX):
             began = trio.current_time()
@@ -184,14 +218,20 @@ class MomentCopies:
                 await self._pass(order, receiver, volume=name, have=receiver.number)
             if trio.current_time() - began <= SHORT_S:
                 break
-        held = await self._have_held(order)
+        held = await self._ask(order, hold=1)
         held_at = trio.current_time()
+        if held["origins"] != origins:
+            raise CopyBroken("a volume was deleted and made anew while the copy was made")
         for name, receiver in receivers.items():
             await self._pass(order, receiver, volume=name, held=1)
-        for place in places.values():
-            await threads.run_sync(kept_copies.finish, place, ticket)
+        for name, place in places.items():
+            await threads.run_sync(kept_copies.finish, place, ticket, host, origins[name])
         self._whole[names[0]] = ticket, held_at, held["paused_s"]
         return {"age_s": trio.current_time() - held_at, "paused_s": held["paused_s"]}
+
+    async def _has_copies(self, names: Sequence[str], moment: str) -> bool:
+        places = [await self._engine.find_volume(name) for name in names]
+        return all(place and kept_copies.has_copy(Path(place), moment) for place in places)
 
     async def _begin(self, name: str, place: Path, order: Mapping[str, Any]) -> Receiver:
         ticket, receiver = self._taken.get(name, ("", None))
@@ -208,8 +248,8 @@ class MomentCopies:
                 raise CopyBroken(message_of(await read(answer)))
             await receive(answer, receiver, patience, self._busy)
 
-    async def _have_held(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        async with asked(self._dial, order["source"], _target(order, {"hold": 1})) as (answer, _):
+    async def _ask(self, order: Mapping[str, Any], **query: object) -> dict[str, Any]:
+        async with asked(self._dial, order["source"], _target(order, query)) as (answer, _):
             body = await read(answer)
             if answer.status != 200:
                 raise CopyBroken(message_of(body))

@@ -102,10 +102,12 @@ class LocalEngine:
 
     async def volume_place(self, name: str) -> str:
         """Where the files of a local volume are. It is made if it is missing."""
-        made = json.loads(await self._call("POST", "/volumes/create", JSON, json.dumps({"Name": name}).encode()))
-        if made.get("Driver") != "local" or made.get("Options"):
-            raise EngineError(f"volume {name} is not a plain one of this engine")
-        return str(made["Mountpoint"])
+        return _place(name, await self._call("POST", "/volumes/create", JSON, json.dumps({"Name": name}).encode()))
+
+    async def find_volume(self, name: str) -> str:
+        """Where the files of a local volume are; empty if the engine does not have it."""
+        answer = await self._call("GET", f"/volumes/{quote(name, safe='')}", missing_ok=True)
+        return _place(name, answer) if answer else ""
 
     async def volume_users(self, name: str) -> list[str]:
         """The names of running containers with a volume."""
@@ -195,6 +197,13 @@ def _reached() -> Iterator[None]:
         yield
     except (OSError, BadAnswer) as error:
         raise NoEngine(f"the engine does not answer: {error}") from None
+
+
+def _place(name: str, answer: bytes) -> str:
+    volume = json.loads(answer)
+    if volume.get("Driver") != "local" or volume.get("Options"):
+        raise EngineError(f"volume {name} is not a plain one of this engine")
+    return str(volume["Mountpoint"])
 
 
 def _message(text: bytes) -> str:

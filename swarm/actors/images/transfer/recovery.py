@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarm.actors.images.transfer.engine import LocalEngine
+from swarm.actors.images.transfer.volumes import seen
 from swarm.ports import threads
 from swarm.ports.storage import kept_copies
 from swarm.ports.storage.tree_copy import CopyBroken
@@ -22,10 +23,16 @@ class Recovery:
         self._engine = engine
 
     async def use(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        """Have the copies of one moment take the place of their volumes. Raises `CopyBroken`."""
+        """Have the copies of one moment take the place of their volumes. Nothing changes if one is missing.
+
+        Raises `CopyBroken`.
+        """
         for name in order["volumes"]:
             if used := await self._used(name):
                 return used
+            if not await self._has(name, order["moment"]):
+                text = f"the copy of volume {name} is not there any more: somebody has deleted it"
+                return {"error": text, "kind": "gone"}
         for name in order["volumes"]:
             data = Path(await self._engine.volume_place(name))
             if await threads.run_sync(kept_copies.is_used, data, order["moment"]):
@@ -40,8 +47,17 @@ class Recovery:
         """Keep a volume's data under another name, and say under which."""
         if used := await self._used(order["volume"]):
             return used
-        data = Path(await self._engine.volume_place(order["volume"]))
-        return {"name": await self._set_aside(order["volume"], data, order["name"])}
+        place = await self._engine.find_volume(order["volume"])
+        return {"name": await self._set_aside(order["volume"], Path(place), order["name"]) if place else ""}
+
+    async def _has(self, name: str, moment: str) -> bool:
+        """Whether the copy is beside the volume's data, or in their place."""
+        place = await self._engine.find_volume(name)
+        if not place:
+            return False
+        data = Path(place)
+        seen(name, data.parent)
+        return kept_copies.has_copy(data, moment) or kept_copies.is_used(data, moment)
 
     async def _used(self, name: str) -> dict[str, Any]:
         users = await self._engine.volume_users(name)

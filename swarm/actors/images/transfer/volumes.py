@@ -2,6 +2,7 @@
 
     200  the next pass, as `ports/storage/tree_copy.py` writes it, for a node whose last complete one had the number N
     403  the ticket is not that of a move from here
+    404  the volume is not here any more
     409  a container writes to the volume, and the last pass must wait for its end
 
 Files are read and written where the engine says that the volume is. So the daemon has to run as root, beside the engine.
@@ -81,7 +82,7 @@ class VolumeCopies:
         if given is None or given.ticket != order["ticket"]:
             self._obstacles[order["ticket"]] = ""
             try:
-                self._given[name] = Given(order["ticket"], Sender(await place_of(self._engine, name)))
+                self._given[name] = Given(order["ticket"], Sender(await self._source(name)))
             except (CopyBroken, EngineError) as error:
                 self._obstacles[order["ticket"]] = str(error)
                 raise
@@ -95,11 +96,19 @@ class VolumeCopies:
             return Refusal(
                 403, self._obstacles.get(request.value("ticket")) or f"volume {name} does not move from here"
             )
+        try:
+            await self._source(name)
+        except (CopyBroken, EngineError) as error:
+            return Refusal(404, str(error))
         is_last = request.value("last") == "1"
         if is_last and (users := await self._engine.volume_users(name)):
             return Refusal(409, f"{', '.join(users)} still writes to volume {name}")
         place = (("Place", disk.identity(str(given.sender.root))),)
         return Response(200, place, self._parts(given, int(request.value("have", "0")), is_last))
+
+    async def _source(self, name: str) -> Path:
+        advice = f"`swarm volume update {name} --home NODE` ends the move and names the node that has the data"
+        return await source_of(self._engine, name, f"{advice}, or where the service starts without them")
 
     async def _parts(self, given: Given, have: int, is_last: bool) -> AsyncGenerator[bytes, None]:
         parts = given.sender.parts(have, is_at_rest=is_last)
@@ -125,17 +134,19 @@ class VolumeCopies:
 
     async def _take(self, order: Mapping[str, Any]) -> dict[str, Any]:
         name, is_last = order["volume"], order["step"] == MoveStep.LAST.value
-        place = await place_of(self._engine, name)
         ticket, receiver = self._taken.get(name, ("", None))
-        have = receiver.number if receiver is not None and ticket == order["ticket"] else 0
+        if receiver is not None and (ticket != order["ticket"] or not disk.is_directory(str(receiver.root))):
+            receiver = None
+        have = 0 if receiver is None else receiver.number
         target = f"{PREFIX}{quote(name, safe='')}?{urlencode({'ticket': order['ticket'], 'have': have, 'last': int(is_last)})}"
         async with asked(self._dial, order["source"], target) as (answer, patience):
             if answer.status != 200:
                 text = message_of(await read(answer))
                 return {"error": text, "kind": "used" if answer.status == 409 else "later"}
+            place = await place_of(self._engine, name)
             if header(answer.headers, "place") == disk.identity(str(place)):
                 return {}  # both nodes use one engine, and so the same volume
-            if receiver is None or ticket != order["ticket"]:
+            if receiver is None:
                 await self._claim(name, place, order["ticket"])
                 receiver = Receiver(place)
                 self._taken[name] = order["ticket"], receiver
@@ -158,8 +169,21 @@ class VolumeCopies:
 
 
 async def place_of(engine: LocalEngine, name: str) -> Path:
-    """The directory of a volume. Raises `CopyBroken` if this process does not see it."""
-    place = Path(await engine.volume_place(name))
+    """The directory of a volume that gets data, which is made if it is missing. Raises `CopyBroken`."""
+    return seen(name, Path(await engine.volume_place(name)))
+
+
+async def source_of(engine: LocalEngine, name: str, advice: str) -> Path:
+    """The directory of a volume that gives data. Raises `CopyBroken`, with `advice` if it is missing: an empty one must not
+    take its place."""
+    place = await engine.find_volume(name)
+    if not place:
+        raise CopyBroken(f"volume {name} is not on its node: it was deleted there, or never made; {advice}")
+    return seen(name, Path(place))
+
+
+def seen(name: str, place: Path) -> Path:
+    """That directory of a volume. Raises `CopyBroken` if this process does not see it."""
     if not disk.is_directory(str(place)):
         raise CopyBroken(f"this daemon cannot see the files of volume {name}: it has to run as root, beside the engine")
     return place
