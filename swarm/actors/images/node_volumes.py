@@ -16,6 +16,7 @@ from swarm.actors.images.node_images import NodeImages
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
 from swarm.wire.messages.volume_moves import (
+    ArrivalTask,
     CopyTask,
     FollowVolumeTasks,
     ReportCopyKept,
@@ -49,6 +50,7 @@ class NodeVolumes:
         self._images = images
         self._managers = managers
         self._work: dict[AnyTask, trio.CancelScope] = {}
+        self._arrivals: tuple[ArrivalTask, ...] = ()
 
     async def follow(self) -> None:
         """Do what the leader says, for as long as the node lives."""
@@ -63,6 +65,10 @@ class NodeVolumes:
         tasks: tuple[AnyTask, ...] = (*wanted.tasks, *wanted.copies, *wanted.uses, *wanted.asides)
         for task in self._work.keys() - set(tasks):
             self._work.pop(task).cancel()
+        for arrival in self._arrivals:
+            if arrival not in wanted.arrivals:
+                nursery.start_soon(self._end, arrival)
+        self._arrivals = wanted.arrivals
         for task in tasks:
             if task not in self._work:
                 self._work[task] = trio.CancelScope()
@@ -99,6 +105,11 @@ class NodeVolumes:
 
         order = {"volume": task.volume, "ticket": task.ticket, "step": task.step.value, "source": task.source}
         await self._carry_out(f"volume {task.volume}", "take-volume", order, report)
+
+    async def _end(self, task: ArrivalTask) -> None:
+        """Delete what a move has left. If that fails, the next move here does it."""
+        if error := (await self._images.move("end-move", volume=task.volume)).get("error"):
+            log.warning("what the move of volume %s has left is not deleted: %s", task.volume, error)
 
     async def _keep(self, task: CopyTask) -> None:
         """Get a copy to keep."""

@@ -130,7 +130,7 @@ class VolumeMoves(OperatorsActor):
         self._write(turn, decide)
 
 
-AnyTask: TypeAlias = api.VolumeTask | api.CopyTask | api.UseCopyTask | api.SetAsideTask
+AnyTask: TypeAlias = api.VolumeTask | api.ArrivalTask | api.CopyTask | api.UseCopyTask | api.SetAsideTask
 
 
 def tasks_by_node(view: StoreView) -> dict[NodeId, api.VolumeTasks]:
@@ -151,6 +151,8 @@ def tasks_by_node(view: StoreView) -> dict[NodeId, api.VolumeTasks]:
         if move is not None:
             found[move.source].append(api.VolumeTask(volume.name, move.ticket, move.step))
             place = _place_of(view, move.source)
+            if place:  # a source that starts again sends everything again
+                found[move.target].append(api.ArrivalTask(volume.name))
             has_work = move.step in (MoveStep.COPYING, MoveStep.LAST) and not move.is_whole
             if place and has_work and move.target not in waits:
                 found[move.target].append(api.VolumeTask(volume.name, move.ticket, move.step, place))
@@ -170,6 +172,7 @@ def _sorted(tasks: Iterable[AnyTask]) -> api.VolumeTasks:
         tuple([task for task in tasks if isinstance(task, api.CopyTask)]),
         tuple([task for task in tasks if isinstance(task, api.UseCopyTask)]),
         tuple([task for task in tasks if isinstance(task, api.SetAsideTask)]),
+        tuple([task for task in tasks if isinstance(task, api.ArrivalTask)]),
     )
 
 

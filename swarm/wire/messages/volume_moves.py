@@ -22,6 +22,13 @@ class VolumeTask:
 
 
 @frozen
+class ArrivalTask:
+    """A volume moves to the node, in whichever step. When this ends, the node deletes what the move has left."""
+
+    volume: str
+
+
+@frozen
 class CopyTask:
     """What a node has to do for a copy of volumes that are used together."""
 
@@ -60,6 +67,7 @@ class VolumeTasks:
     copies: tuple[CopyTask, ...] = ()
     uses: tuple[UseCopyTask, ...] = ()
     asides: tuple[SetAsideTask, ...] = ()
+    arrivals: tuple[ArrivalTask, ...] = ()
 
 
 @wire_message("volumes.follow", to="volume-moves", at=At.LEADER, roles=NODES)

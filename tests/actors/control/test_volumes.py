@@ -11,10 +11,11 @@ from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Home, Volume
 from swarm.model.specs import ContainerSpec, Mount, TaskSpec
-from swarm.model.states import Availability, NodeState, TaskState
+from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.store.volumes import VolumeTable
 from swarm.model.versions import VOLUME_HOMES
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.volume_moves import ArrivalTask
 from tests.actors.control.world import NOW, World, web
 
 
@@ -114,6 +115,11 @@ def test_a_volume_moves_and_moving_it_home_ends_that() -> None:
     status, description = evolve(node.status, address="10.0.0.1"), evolve(node.description, images_port=4243)
     world.apply((Update(evolve(node, status=status, description=description)),))
     assert [task.source for task in tasks_by_node(world.store)[_id(world, "w2")].tasks] == ["10.0.0.1:4243"]
+    volume = world.store.volumes.named("pgdata")
+    assert volume is not None and volume.move is not None
+    world.apply((Update(evolve(volume, move=evolve(volume.move, step=MoveStep.STOPPING))),))
+    waiting = tasks_by_node(world.store)[_id(world, "w2")]
+    assert not waiting.tasks and waiting.arrivals == (ArrivalTask("pgdata"),), "it keeps what it has got"
     world.apply(move_volume(world.store, "pgdata", "w1", "back", NOW))
     assert volume_views(world.store)[0].move == "" and tasks_by_node(world.store) == {}
 

@@ -18,6 +18,7 @@ from trio.testing import MockClock
 from swarm.actors.images.transfer.engine import LocalEngine
 from swarm.actors.images.transfer.volumes import VolumeCopies, carried_out
 from swarm.http.server import Server
+from swarm.ports.storage import kept_copies
 from swarm.ports.storage.tree_copy import Receiver
 
 
@@ -60,6 +61,9 @@ class Pair:
     async def take(self, step: str = "copying", ticket: str = "t") -> dict[str, Any]:
         order = {"volume": "data", "ticket": ticket, "step": step, "source": "w1:1"}
         return await carried_out(self.taker.take, order)
+
+    async def end(self) -> None:
+        assert await carried_out(self.taker.end, {"volume": "data"}) == {}
 
     async def give(self, ticket: str = "t") -> None:
         assert await carried_out(self.giver.give, {"volume": "data", "ticket": ticket}) == {}
@@ -202,7 +206,8 @@ async def test_a_full_disk_is_not_put_down_to_the_network(tmp_path: Path, monkey
     monkeypatch.setattr(Receiver, "write", write)
     async with pair(tmp_path) as them:
         error = (await them.take())["error"]
-        assert error == f"the data cannot be written to {tmp_path}/there/data/_data: No space left on device"
+        assert error.startswith(f"the data cannot be written to {tmp_path}/there/data/")
+        assert error.endswith(": No space left on device")
 
 
 async def test_data_leave_a_disk_that_is_full(tmp_path: Path) -> None:
@@ -234,3 +239,104 @@ async def test_a_target_whose_volume_was_deleted_gets_everything_again(tmp_path:
             file.write(b"changed")
         assert await them.take("last") == {}
         assert (tmp_path / "there/data/_data/table").read_bytes() == (tmp_path / "here/data/_data/table").read_bytes()
+
+
+def files(folder: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def folders(folder: Path) -> list[str]:
+    return sorted(path.name for path in folder.iterdir() if path.is_dir())
+
+
+async def leave_old_data(them: Pair) -> Path:
+    """The target has data that have moved away earlier."""
+    place = Path(await them.there.volume_place("data"))
+    (place / "old").write_bytes(b"old")
+    kept_copies.let_replace(place)
+    return place
+
+
+async def test_a_move_that_ends_early_leaves_nothing_that_a_task_could_start_on(tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        assert await them.take() == {}
+        assert files(tmp_path / "there/data/_data") == {}
+        await them.end()
+        assert [path.name for path in (tmp_path / "there/data").iterdir()] == ["_data"] and not them.taker.has_work
+
+
+async def test_old_data_stay_whole_until_the_new_ones_are(tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        place = await leave_old_data(them)
+        (tmp_path / "here/data/_data").chmod(0o710)
+        assert await them.take() == {} and files(place) == {"old": b"old"}
+        assert await them.take("last") == {} and files(place) == files(tmp_path / "here/data/_data")
+        assert place.stat().st_mode & 0o777 == 0o710
+        await them.end()
+        assert folders(place.parent) == ["_data"] and files(place) == files(tmp_path / "here/data/_data")
+
+
+@pytest.mark.parametrize("then", ["goes on", "ends"])
+@pytest.mark.parametrize("steps", [0, 1, 2])
+async def test_a_crash_while_data_are_put_in_place_leaves_the_old_or_the_new_ones(
+    steps: int, then: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with pair(tmp_path) as them:
+        place, new = await leave_old_data(them), files(tmp_path / "here/data/_data")
+        assert await them.take() == {}
+        original, left = os.replace, steps
+
+        def replace(source: Path, target: Path) -> None:
+            nonlocal left
+            if place not in (source, target):
+                return original(source, target)
+            if left:
+                original(source, target)
+                left -= 1
+                if left or steps == 1:
+                    return None
+            raise OSError("the power is gone")
+
+        monkeypatch.setattr(os, "replace", replace)
+        assert "the power is gone" in (await them.take("last"))["error"]
+        monkeypatch.undo()
+        assert not place.exists() or files(place) in ({"old": b"old"}, new)
+        them.taker._taken.clear()
+        if then == "goes on":
+            assert await them.take("last") == {}
+        await them.end()
+        assert files(place) == (new if then == "goes on" or steps == 2 else {"old": b"old"})
+        assert folders(place.parent) == ["_data"]
+
+
+async def test_what_came_into_the_volume_during_a_move_is_not_replaced(tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        assert await them.take() == {}
+        them.there.users = ["by-hand"]
+        assert "by-hand uses a volume data here" in (await them.take("last"))["error"]
+        (tmp_path / "there/data/_data/precious").write_bytes(b"by hand")
+        them.there.users = []
+        assert "there are other data" in (await them.take("last"))["error"]
+        assert files(tmp_path / "there/data/_data") == {"precious": b"by hand"}
+
+
+async def test_a_volume_that_is_a_link_to_another_disk_stays_one(tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        (tmp_path / "disk/pg").mkdir(parents=True)
+        (tmp_path / "there/data").mkdir(parents=True)
+        (tmp_path / "there/data/_data").symlink_to(tmp_path / "disk/pg")
+        assert await them.take() == await them.take("last") == {}
+        await them.end()
+        assert (tmp_path / "there/data/_data").is_symlink() and folders(tmp_path / "disk") == ["pg"]
+        assert files(tmp_path / "disk/pg") == files(tmp_path / "here/data/_data")
+
+
+async def test_a_volume_that_is_a_mount_point_is_refused_before_the_service_stops(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def rename(source: Path, target: Path) -> None:
+        raise OSError(errno.EXDEV, "Invalid cross-device link")
+
+    monkeypatch.setattr(os, "rename", rename)
+    async with pair(tmp_path) as them:
+        assert "is a mount point" in (await them.take())["error"]

@@ -151,7 +151,7 @@ class Images:
 
     async def move(self, do: str, **order: Any) -> dict[str, Any]:
         """See `NodeImages`."""
-        if do == "give-volume":
+        if do in ("give-volume", "end-move"):
             return {}
         return await self.disks.copy(self.source(order["source"]), self.machine, is_last=order["step"] == "last")
 

@@ -194,6 +194,7 @@ class Orders:
             "remove": lambda: self._remove(order["image"]),
             "give-volume": lambda: carried_out(self._volumes.give, order),
             "take-volume": lambda: self._turns.carried_out(self._volumes.take, order),
+            "end-move": lambda: self._turns.carried_out(self._volumes.end, order),
             "give-copy": lambda: carried_out(self._copies.give, order),
             "take-copy": lambda: self._turns.carried_out(self._copies.take, order),
             "use-copy": lambda: self._turns.carried_out(self._recovery.use, order),

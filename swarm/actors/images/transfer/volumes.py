@@ -6,6 +6,7 @@
     409  a container writes to the volume, and the last pass must wait for its end
 
 Files are read and written where the engine says that the volume is. So the daemon has to run as root, beside the engine.
+A target's volume changes only when the last pass is whole: see `ports/storage/arrivals.py`.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from swarm.http.client import BadAnswer, fetch, read
 from swarm.http.messages import Answer, HttpRequest, Refusal, Response, header
 from swarm.model.states import MoveStep
 from swarm.ports import threads
-from swarm.ports.storage import disk, kept_copies
+from swarm.ports.storage import arrivals, disk, kept_copies
 from swarm.ports.storage.tree_copy import CopyBroken, Receiver, Sender
 
 log = logging.getLogger("swarm.volumes")
@@ -146,18 +147,30 @@ class VolumeCopies:
             place = await place_of(self._engine, name)
             if header(answer.headers, "place") == disk.identity(str(place)):
                 return {}  # both nodes use one engine, and so the same volume
+            await self._check(name, place, order["ticket"])
             if receiver is None:
-                await self._claim(name, place, order["ticket"])
-                receiver = Receiver(place)
+                receiver = Receiver(await threads.run_sync(arrivals.begin, place))
                 self._taken[name] = order["ticket"], receiver
             await receive(answer, receiver, patience, self._busy)
             self._awaits_last_until = -math.inf if is_last else trio.current_time() + STOPPING_S
-        if is_last:  # tasks write here next
+        if is_last:
+            await self._check(name, place, order["ticket"])
+            # Tasks write here next. The mark comes first, so that this move can be repeated after a crash.
             await threads.run_sync(kept_copies.let_replace, place, order["ticket"])
+            await threads.run_sync(arrivals.put_in_place, place)
+        return {}
+
+    async def end(self, order: Mapping[str, Any]) -> dict[str, Any]:
+        """The volume moves here no longer, whether it has arrived or not: delete what is left beside its data."""
+        self._taken.pop(order["volume"], None)
+        if not self._taken:
+            self._awaits_last_until = -math.inf
+        if place := await self._engine.find_volume(order["volume"]):
+            await threads.run_sync(arrivals.tidy, Path(place))
         return {}
 
     # --- the engine's volumes --------------------------------------------------------------------------------------
-    async def _claim(self, name: str, place: Path, ticket: str) -> None:
+    async def _check(self, name: str, place: Path, ticket: str) -> None:
         """Make sure that the volume may be overwritten. What others have put into one of this name is never touched."""
         if users := await self._engine.volume_users(name):
             raise CopyBroken(f"{', '.join(users)} uses a volume {name} here")
@@ -165,12 +178,13 @@ class VolumeCopies:
             raise CopyBroken(
                 f"there are other data in a volume {name} here; `docker volume rm {name}` on this node deletes them"
             )
-        await threads.run_sync(kept_copies.let_replace, place)
 
 
 async def place_of(engine: LocalEngine, name: str) -> Path:
     """The directory of a volume that gets data, which is made if it is missing. Raises `CopyBroken`."""
-    return seen(name, Path(await engine.volume_place(name)))
+    place = Path(await engine.volume_place(name))
+    await threads.run_sync(arrivals.repair, place)
+    return seen(name, place)
 
 
 async def source_of(engine: LocalEngine, name: str, advice: str) -> Path:
