@@ -1,0 +1,49 @@
+"""A volume that moves between real daemons, each with an engine in a network namespace of its own."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarm.testing.daemons import local_cluster, wait_until
+from tests.executors.docker.machines import machines, why_not
+from tests.integration.test_networks import IMAGE, Spread
+
+pytestmark = pytest.mark.integration
+
+PROGRAM = "trap 'echo stopped >>/data/log; exit' TERM; echo started >>/data/log; while :; do sleep 1 & wait; done"
+
+
+def test_a_drain_takes_the_data_along(image_builder: Callable[[Any], str]) -> None:
+    """Also what the service writes when it stops, which only the last pass can bring."""
+    if why := why_not():
+        pytest.skip(f"volumes cannot move between machines here: {why}")
+    with machines(2, image_builder) as (one, other), local_cluster() as cluster:
+        spread = Spread(cluster, {"m": one, "w": other})
+        spread.start("m", "up")
+        spread.run("svc", "create", "--name", "db", "--mount", "type=volume,source=data,target=/data", "--image", IMAGE,
+                   "--no-resolve-image", "--stop-grace-period", "120s", "--", "sh", "-c", PROGRAM)  # fmt: skip
+        spread.start("w", "join", f"{one.address}:4242", token=spread.run("token", "worker", "-q").strip())
+
+        def place(name: str) -> Path:
+            return Path(spread.on[name].docker("volume", "inspect", "--format", "{{.Mountpoint}}", "data").strip())
+
+        def homes() -> list[str]:
+            return [
+                home for view in json.loads(spread.run("volume", "ls", "--format", "json")) for home in view["homes"]
+            ]
+
+        log, table = place("m") / "log", bytes(range(256)) * 4000
+        wait_until(lambda: log.exists() and log.read_text() and homes() == ["m"], "it has begun on m")
+        (place("m") / "table").write_bytes(table)
+        spread.run("node", "drain", "m", "--quiet")
+        wait_until(lambda: homes() == ["w"], "the volume is on w")
+        arrived = place("w")
+        wait_until(lambda: (arrived / "log").read_text().count("started") == 2, "it has begun on w")
+        assert (arrived / "log").read_text().split() == ["started", "stopped", "started"]
+        assert (arrived / "table").read_bytes() == table
+        wait_until(lambda: [it for it in arrived.parent.iterdir() if it.is_dir()] == [arrived], "nothing else is left")
