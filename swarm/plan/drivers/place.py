@@ -32,16 +32,28 @@ def stay_with_drivers(
 ) -> Stay | None:
     """Where a new task may go; None if it has no volumes of drivers. `claimed`: see `stay_of`."""
     nodes: frozenset[NodeId] | None = None
-    texts: list[str] = []
+    stays: list[Stay] = []
     owner = owner_of(spec, task.slot, task.node_id)
     for source, writes in driver_volumes(spec).items():
         volume = view.volumes.of_drivers.meant(source, owner)
-        here, text = frozenset[NodeId](), why_none(view, source)
-        if volume is not None:
-            here, text = _places(view, volume, writes, task, claimed)
-        nodes = here if nodes is None else nodes & here
-        texts.append(text)
-    return None if nodes is None else Stay(nodes, "; ".join(filter(None, texts)), WITHOUT)
+        stay = _without_one(view, source) if volume is None else _places(view, volume, writes, task, claimed)
+        nodes = stay.nodes if nodes is None else nodes & stay.nodes
+        stays.append(stay)
+    if nodes is None:
+        return None
+    remedies = dict.fromkeys(stay.remedy for stay in stays if stay.remedy)
+    return Stay(nodes, "; ".join(stay.text for stay in stays), WITHOUT, remedy=" and ".join(remedies))
+
+
+def _nowhere(text: str, remedy: str = "") -> Stay:
+    return Stay(frozenset(), text, remedy=remedy)
+
+
+def _without_one(view: StoreView, source: str) -> Stay:
+    group = group_of(source)
+    words = f"NAME --driver DRIVER --group {group}" if group else f"{source} --driver DRIVER"
+    is_one_free = bool(group) and any(not volume.owners for volume in view.volumes.of_drivers.of_group(group))
+    return _nowhere(why_none(view, source), "" if is_one_free else f"run `swarm volume create {words}`")
 
 
 def why_none(view: StoreView, source: str) -> str:
@@ -59,36 +71,36 @@ def why_none(view: StoreView, source: str) -> str:
 
 def _places(
     view: StoreView, volume: DriverVolume, writes: bool, task: Task, claimed: Mapping[str, Collection[NodeId]]
-) -> tuple[frozenset[NodeId], str]:
+) -> Stay:
     """The nodes that may have the volume for this task, and why others may not."""
-    name, nowhere = volume.id, frozenset[NodeId]()
+    name, driver = volume.id, volume.spec.driver
     if volume.step is VolumeStep.DELETING or volume.spec.availability is not Availability.ACTIVE:
         state = {Availability.PAUSE: "paused", Availability.DRAIN: "drained"}.get(volume.spec.availability, "deleted")
-        return nowhere, f"volume {name} is {state}"
+        remedy = "" if volume.step is VolumeStep.DELETING else f"run `swarm volume update {name} --availability active`"
+        return _nowhere(f"volume {name} is {state}", remedy)
     used = users(view, name)
     others = [one for tasks in used.values() for one in tasks if one.is_live and one.id != task.id]
     new = claimed.get(claim_key(name), ())
     if text := _taken(view, volume, writes, others, len(new)):
-        return nowhere, text
+        return _nowhere(text, "change the service's mount" if volume.spec.sharing is Sharing.READONLY else "")
     if volume.spec.scope is VolumeScope.SINGLE:
         holders = {claim.node_id for claim in volume.claims} | used.keys() | set(new)
         if holders:
-            found = frozenset(holders) if len(holders) == 1 else nowhere
-            return found, f"volume {name} is on {', '.join(sorted(_holder(view, volume, id) for id in holders))}"
-    with_driver = [node for node in view.nodes() if description_of(node, volume.spec.driver)]
+            found = frozenset(holders) if len(holders) == 1 else frozenset()
+            return Stay(found, f"volume {name} is on {', '.join(sorted(_holder(view, volume, id) for id in holders))}")
+    with_driver = [node for node in view.nodes() if description_of(node, driver)]
     if not with_driver:
-        return nowhere, f"no node has the driver {volume.spec.driver}: {_silence(view, volume.spec.driver)}"
+        return _nowhere(f"no node has the driver {driver}: {_silence(view, driver)}", "start that driver")
     reached = [node for node in with_driver if is_reached(volume, node)]
     if not reached:
         places = " or ".join(map(str, volume.topologies or volume.spec.required))
-        return nowhere, f"volume {name} can be reached only from {places}, where no node is"
+        text = f"volume {name} can be reached only from {places}, where no node is"
+        return _nowhere(text, f"add a node there, with the driver {driver}")
     free = _with_room(view, volume, reached, claimed)
     if not free:
-        return (
-            nowhere,
-            f"volume {name}: {_named(view, reached)} have as many volumes of {volume.spec.driver} as they can",
-        )
-    return frozenset([node.id for node in free]), f"volume {name} can be on {_named(view, free)}"
+        text = f"volume {name}: {_named(view, reached)} have as many volumes of {driver} as they can"
+        return _nowhere(text, f"add a node with the driver {driver}")
+    return Stay(frozenset([node.id for node in free]), f"volume {name} can be on {_named(view, free)}")
 
 
 def _taken(view: StoreView, volume: DriverVolume, writes: bool, others: Collection[Task], new: int) -> str:

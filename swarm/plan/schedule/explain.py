@@ -231,6 +231,8 @@ def _remedy(name: Filter, demand: Demand, spec: ServiceSpec, room: Room, host: s
 
 def _volume_remedy(stay: Stay | None, host: str) -> str:
     """How the service's volumes come to the node."""
+    if stay is not None and stay.remedy:
+        return stay.remedy
     if stay is None or not stay.names:
         return "wait for that"
     if stay.nodes:

@@ -54,7 +54,7 @@ def _both(one: Stay | None, other: Stay | None) -> Stay | None:
     """Nodes that suit both."""
     if one is None or other is None:
         return one or other
-    return Stay(one.nodes & other.nodes, f"{one.text}; {other.text}", other.elsewhere)
+    return Stay(one.nodes & other.nodes, f"{one.text}; {other.text}", other.elsewhere, remedy=other.remedy)
 
 
 def _in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:

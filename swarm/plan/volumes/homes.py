@@ -40,6 +40,8 @@ class Stay:
     """What keeps the task from other nodes."""
     names: tuple[str, ...] = ()
     """The volumes that can be moved."""
+    remedy: str = ""
+    """What an operator has to do, where waiting does not help."""
 
 
 @frozen

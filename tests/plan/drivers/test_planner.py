@@ -19,6 +19,7 @@ from swarm.plan.drivers import place, steps
 from swarm.plan.drivers.place import volume_text
 from swarm.plan.drivers.planner import DriversPlanner
 from swarm.plan.nodes.fencing import fence
+from swarm.plan.schedule.explain import explain
 from tests.plan.drivers.histories import history
 from tests.plan.drivers.world import World, database
 from tests.plan.world import nothing_to_do
@@ -276,6 +277,29 @@ def test_a_task_says_that_no_node_has_the_driver(node: dict[str, str], text: str
     world.create(database())
     world.run()
     assert text in world.error()
+
+
+@pytest.mark.parametrize(
+    ("volume", "source", "advice"),
+    [
+        ({"driver": "other"}, "data", "start that driver"),
+        ({"availability": PAUSE}, "data", "run `swarm volume update data --availability active`"),
+        ({"availability": DRAIN}, "data", "run `swarm volume update data --availability active`"),
+        ({"required": (Topology({"zone": "b"}),)}, "data", "add a node there, with the driver disk"),
+        ({"sharing": Sharing.READONLY}, "data", "change the service's mount"),
+        ({}, "missing", "run `swarm volume create missing --driver DRIVER`"),
+        ({}, "group:pg", "run `swarm volume create NAME --driver DRIVER --group pg`"),
+    ],
+)
+def test_nobody_is_told_to_wait_for_what_does_not_come_by_itself(
+    volume: dict[str, object], source: str, advice: str
+) -> None:
+    world = World("w1")
+    world.make("data", **volume)
+    world.create(database(source=source))
+    world.run()
+    found = explain(world.store, world.live("db")[0])
+    assert found is not None and found.change.endswith(f": {advice}")
 
 
 # --- everything at once --------------------------------------------------------------------------------------------
