@@ -96,6 +96,11 @@ class Usages:
         found = [known.usage for known in self.tasks.values() if known.at >= at]
         return tuple(sorted(found, key=lambda usage: -usage.cpus)[:SHOWN_MAX])
 
+    def of(self, tasks: Iterable[Task]) -> tuple[TaskUsage, ...]:
+        """What these tasks use. One that has ended uses nothing, whatever was measured last."""
+        measured = [task for task in tasks if task.id in self.tasks and not task.status.state.is_terminal]
+        return tuple([self.tasks[task.id].usage for task in measured])
+
     def take(self, usages: Iterable[TaskUsage], now: float) -> None:
         """Take what a node has measured."""
         for usage in usages:

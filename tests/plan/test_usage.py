@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from swarm.model.ids import ServiceId, TaskId
 from swarm.model.specs import Measure, ScaleMetric
+from swarm.model.states import TaskState
 from swarm.model.usage import TaskUsage
 from swarm.plan.autoscale import Figure
 from swarm.plan.usage import EVERYTHING, KEPT_S, LOOK_S, Usages
+from tests.plan.world import World, spec
 
 WEB, DB = ServiceId("web"), ServiceId("db")
 METRICS = (ScaleMetric(Measure.COMMAND, 5, "queue"), ScaleMetric(Measure.CPU, 70))
@@ -36,6 +38,16 @@ def test_a_metric_without_an_answer_keeps_its_last_one() -> None:
     assert known.tasks[task].answers == (Figure(3.0, 2.0), Figure(7.0, 1.0))
     known.take([TaskUsage(task, 0.5, answers=(None,))], 3.0)
     assert known.tasks[task].answers == (None,), "its service has other metrics now"
+
+
+def test_a_task_that_has_ended_uses_nothing() -> None:
+    world, known = World("a"), Usages()
+    world.create(spec("web", replicas=2))
+    world.run()
+    ended, running = world.running()
+    known.take([TaskUsage(ended.id, 0.5), TaskUsage(running.id, 0.5)], 1.0)
+    world.report(ended.id, TaskState.FAILED)
+    assert [usage.task_id for usage in known.of(world.tasks())] == [running.id]
 
 
 def test_the_busiest_tasks_come_first_and_old_figures_go() -> None:

@@ -60,9 +60,8 @@ class Scaler(Actor):
 
     async def _known(self, services: frozenset[ServiceId], after_s: float) -> tuple[TaskUsage, ...]:
         await trio.sleep(after_s)
-        view, known = self._manager.view(), self._usages.tasks
-        tasks = [task for service_id in services for task in view.tasks_of_service(service_id)]
-        return tuple([known[task.id].usage for task in tasks if task.id in known])
+        view = self._manager.view()
+        return self._usages.of(task for service_id in services for task in view.tasks_of_service(service_id))
 
     async def _keep_looking(self) -> None:
         while True:
