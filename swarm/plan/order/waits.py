@@ -57,7 +57,8 @@ class Lookout:
         """The outlook of the tasks of a service with this spec."""
         found = [one for needed in spec.after if (one := self._look(needed)) != MAY_START]
         failure = next((one.failure for one in found if one.failure), "")
-        return Outlook("; ".join([one.waits_for for one in found]), failure) if found else MAY_START
+        texts = dict.fromkeys([text for one in found for text in one.waits_for.split("; ")])  # two ways may lead to one
+        return Outlook("; ".join(texts), failure) if found else MAY_START
 
     def unmet(self, spec: ServiceSpec) -> list[Dependency]:
         """What the service comes after and is not there yet."""

@@ -282,6 +282,17 @@ def test_what_a_completed_migration_comes_after_may_be_made_anew() -> None:
     assert waits(world) == [] and len(world.running()) == 1
 
 
+def test_what_a_service_and_its_migration_both_come_after_is_named_once() -> None:
+    world = World("a b")
+    world.create(spec("db"))
+    world.create(after("migrate", "db", mode=ReplicatedJob()))
+    world.pass_time(60)
+    world.remove("db")
+    world.create(after("web", "db", Dependency("migrate", COMPLETED)))
+    world.pass_time(60)
+    assert waits(world) == ["db: there is no such service"]
+
+
 def test_a_task_of_an_earlier_revision_hears_of_what_it_waits_for() -> None:
     world = World("a b")
     world.create(after("web", "db", replicas=2))
