@@ -7,6 +7,8 @@ one run.
     drain   `swarm node drain`: no acknowledged commit may be missing afterwards
     copy    how long the service is paused for each copy
     loss    the machine is switched off, with --on-loss copy: all commits from before the copy have to be there
+
+The exit code is 1 if a commit is missing that has to be there, or if the tables disagree.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ CLIENTS = 4
 NOBODY = "setpriv --reuid 65534 --regid 65534 --clear-groups"
 HOST = ("/usr", "/lib", "/lib64", "/bin", "/etc")
 COPY_EVERY_S = 15
+COPIES = 4
+COPIES_S_MAX = 600
 
 
 def create(cluster: Machines) -> None:
@@ -51,27 +55,35 @@ def home(cluster: Machines) -> str:
     return str(volume["volume"]["homes"][0]["hostname"])
 
 
-def drain(cluster: Machines, clients: Clients) -> None:
-    """Move the database by a drain."""
+def drain(cluster: Machines, clients: Clients) -> bool:
+    """Move the database by a drain. Returns whether all is there."""
     before, began = home(cluster), time.monotonic()
     cluster.swarm("node", "drain", before, "--quiet")
     cluster.wait(lambda: home(cluster) != before and answers())
     took = time.monotonic() - began
     time.sleep(3)
-    print(
-        f"drain: away for {clients.longest_gap_s(began):.1f} s of {took:.0f} s; missing commits: {len(clients.missing())}"
-    )
+    missing, agree = clients.missing(), sums_agree()
+    away = f"away for {clients.longest_gap_s(began):.1f} s of {took:.0f} s"
+    print(f"drain: {away}; missing commits: {len(missing)} of {len(clients.commits)}; sums agree: {agree}", flush=True)
     cluster.swarm("node", "activate", before)
+    return not missing and agree
 
 
-def copies(cluster: Machines, clients: Clients) -> None:
-    """Copy it some times, and then lose its machine."""
+def sums_agree() -> bool:
+    """Whether each transaction is there as a whole, or not at all."""
+    return ask("select sum(balance) = (select count(*) from written) from accounts") == ["t"]
+
+
+def copies(cluster: Machines, clients: Clients) -> bool:
+    """Copy it some times, and then lose its machine. Returns whether all is there that is older than the copy."""
     cluster.swarm(
         "volume", "update", "pgdata", "--copies", "1", "--copy-every", f"{COPY_EVERY_S}s", "--on-loss", "copy"
     )
     seen = dict[str, float]()
     began = time.monotonic()
-    while len(seen) < 4:
+    while len(seen) < COPIES:
+        if time.monotonic() > began + COPIES_S_MAX:
+            raise RuntimeError(f"too few copies are made: {cluster.ask('volume', 'ls')[0]['trouble']}")
         for copy in cluster.ask("volume", "ls")[0]["volume"]["copies"]["kept"]:
             seen[copy["moment"]] = copy["paused_s"]
         time.sleep(0.5)
@@ -85,11 +97,12 @@ def copies(cluster: Machines, clients: Clients) -> None:
     time.sleep(3)
     missing = clients.missing()
     older = [one for one in missing if one[0] < lost_at - age_s - copy["paused_s"] - 1]
-    sums = ask("select sum(balance) = (select count(*) from written) from accounts")
+    agree = sums_agree()
     print(f"loss: away for {clients.longest_gap_s(lost_at):.1f} s; the copy was {age_s:.1f} s old")
     print(
-        f"      {len(missing)} of {len(clients.commits)} commits lost, {len(older)} of them older than it; sums agree: {sums[0]}"
+        f"      {len(missing)} of {len(clients.commits)} commits lost, {len(older)} of them older than it; sums agree: {agree}"
     )
+    return not older and agree
 
 
 def main() -> None:
@@ -115,10 +128,9 @@ def main() -> None:
         print(f"{size} MB, {CLIENTS} clients, load {os.getloadavg()[0]:.0f}", flush=True)
         with Clients(CLIENTS, rows) as clients:
             time.sleep(5)
-            if "loss" not in sys.argv:
-                drain(cluster, clients)
-            if "drain" not in sys.argv:
-                copies(cluster, clients)
+            parts = [part for other, part in (("loss", drain), ("drain", copies)) if other not in sys.argv]
+            if not all(part(cluster, clients) for part in parts):
+                sys.exit("data are missing that have to be there")
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import pairwise
 
 PORT = 5499
@@ -47,7 +48,8 @@ class Clients:
         draw, number = random.Random(client), 0
         while not self._is_over.is_set():
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-            with subprocess.Popen(PSQL, text=True, bufsize=1, **pipes) as psql:  # type: ignore[call-overload]
+            # A psql that found no database has ended, and what was written to it fails again when its pipe is closed.
+            with suppress(BrokenPipeError), subprocess.Popen(PSQL, text=True, bufsize=1, **pipes) as psql:  # type: ignore[call-overload]
                 while not self._is_over.is_set():
                     number += 1
                     change = f"update accounts set balance = balance + 1 where id = {draw.randrange(rows)};"
@@ -65,7 +67,7 @@ class Clients:
 
     def longest_gap_s(self, since: float) -> float:
         """The longest time without any acknowledged commit."""
-        times = sorted([since, *(at for at, _, _ in self.commits if at > since)])
+        times = sorted([since, *(at for at, _, _ in self.commits if at > since), time.monotonic()])
         return max(after - before for before, after in pairwise(times))
 
     def missing(self) -> Sequence[tuple[float, int, int]]:

@@ -48,7 +48,8 @@ class Machines:
 
     def swarm(self, *words: str) -> str:
         """What a command prints."""
-        environment = {**os.environ, "SWARM_SOCKET": self._socket}
+        no_engine = f"unix://{self.folder}/none.sock"  # the manager has none, and must not find this machine's
+        environment = {**os.environ, "SWARM_SOCKET": self._socket, "DOCKER_HOST": no_engine}
         command = [sys.executable, "-m", "swarm", *words]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         if done.returncode:
