@@ -104,7 +104,9 @@ class Lab:
         (tree / "usr/sbin/policy-rc.d").write_text("#!/bin/sh\nexit 101\n")  # no service starts
         (tree / "usr/sbin/policy-rc.d").chmod(0o755)
         install = f"apt-get install -q -y --no-install-recommends {PACKAGES} {MORE.get(suite, NEWER)} /swarm.deb"
-        line = f"export DEBIAN_FRONTEND=noninteractive; apt-get update -q && {install}"
+        # The list of sid expires within days on a mirror. Its signature is still checked.
+        update = "apt-get update -q -o Acquire::Check-Valid-Until=false"
+        line = f"export DEBIAN_FRONTEND=noninteractive; {update} && {install}"
         run_long("unshare", "--mount", "sh", "-c", INSIDE, str(tree), "sh", "-c", line)
         (tree / ".whole").touch()
 
