@@ -24,6 +24,8 @@ from swarm.runtime.errors import SwarmError
 from swarm.wire.log_lines import AGAIN
 from swarm.wire.messages.events import EventsSeen, FollowEvents
 
+_TIME_OF_DAY: Final = re.compile(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}")
+_DAY_S: Final = 86_400
 ATTEMPTS_MAX: Final = 30
 """Attempts to continue after the leader or this node's daemon was lost, `ATTEMPT_PAUSE_S` apart."""
 ATTEMPT_PAUSE_S: Final = 0.5
@@ -88,7 +90,7 @@ def _request(wanted: EventsQuery, now: float) -> FollowEvents:
     if wanted.after is not None and wanted.since is not None:
         usage("--after and --since both say where to begin: leave one of them out")
     try:
-        since, until = instant_of("--since", wanted.since, now), instant_of("--until", wanted.until, now)
+        since, until = span_of("--since", wanted.since, wanted.until, now)
         if wanted.after is None:
             return FollowEvents(since=since, until=until)
         index, number = _position(wanted.after)
@@ -97,13 +99,21 @@ def _request(wanted: EventsQuery, now: float) -> FollowEvents:
         usage(error)
 
 
+def span_of(flag: str, since: str | None, until: str | None, now: float) -> tuple[Instant | None, Instant | None]:
+    """The beginning, which `flag` names, and the end. A time of day ends it the first time that it comes."""
+    start = instant_of(flag, since, now)
+    if start is not None and until is not None and _TIME_OF_DAY.fullmatch(until):
+        now = start + _DAY_S
+    return start, instant_of("--until", until, now)
+
+
 def instant_of(flag: str, text: str | None, now: float) -> Instant | None:
     """Seconds since 1970, from `10m` (ago), `03:00` (the latest), an ISO time, or a number of seconds since 1970."""
     if text is None:
         return None
     if text.isdecimal() and len(text) > 8:
         return Instant(float(text))
-    if re.fullmatch(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}", text):
+    if _TIME_OF_DAY.fullmatch(text):
         return _latest(now, *map(int, text.split(":")))
     try:
         return Instant(datetime.fromisoformat(text).timestamp())

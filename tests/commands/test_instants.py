@@ -6,7 +6,7 @@ from datetime import datetime
 
 import pytest
 
-from swarm.commands.events import instant_of
+from swarm.commands.events import instant_of, span_of
 
 NOW = datetime(2026, 1, 31, 9, 30).timestamp()
 
@@ -30,3 +30,9 @@ def test_a_time_of_day_is_the_latest_one(text: str, meant: str) -> None:
 def test_what_is_no_time_is_refused_with_the_forms(text: str) -> None:
     with pytest.raises(ValueError, match=r"--from: .* as in 03:00"):
         instant_of("--from", text, NOW)
+
+
+def test_a_span_that_has_begun_ends_today() -> None:
+    since, until = span_of("--from", "09:00", "10:00", NOW)
+    assert (since, until) == (NOW - 1800, NOW + 1800)
+    assert span_of("--from", "23:00", "01:00", NOW) == (NOW - 10.5 * 3600, NOW - 8.5 * 3600)

@@ -13,7 +13,7 @@ from swarm.actors.store.proposals import NUMBER_BYTES
 from swarm.actors.store.snapshots import tables_of
 from swarm.commands import output
 from swarm.commands.context import stop, usage
-from swarm.commands.events import instant_of
+from swarm.commands.events import span_of
 from swarm.commands.local import backup, log
 from swarm.model.codec.changes import decode_groups
 from swarm.model.codec.plain import PlainError
@@ -37,7 +37,7 @@ class Query:
 def show(directory: Path, file: str | None, passphrase: str | None, query: Query, now: float, as_json: bool) -> None:
     """Print the decisions, and how many differ."""
     try:
-        since, until = instant_of("--from", query.since, now), instant_of("--until", query.until, now)
+        since, until = span_of("--from", query.since, query.until, now)
     except ValueError as error:
         usage(str(error))
     start, entries = log.read(directory)
