@@ -10,6 +10,7 @@ import json
 import os
 import time
 from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Final
@@ -18,7 +19,7 @@ from attrs import define, field
 
 from swarm.ports.storage import disk
 from swarm.ports.storage.tree_copy import PART_BYTES, CopyBroken, Sender
-from swarm.ports.storage.tree_files import is_empty, link_tree, remove, sync
+from swarm.ports.storage.tree_files import is_empty, link_tree, remove, sync, walk
 
 _COPY: Final = "_copy-"
 _PART: Final = "_part"
@@ -34,7 +35,7 @@ _SOURCE: Final = "_source"
 
 
 def let_replace(data: Path, ticket: str = "") -> None:
-    """From now on any move may overwrite the volume's data, or only the one with this ticket."""
+    """Any move may overwrite the volume's data until somebody writes there, or only the one with this ticket."""
     _remove_beside(data, _USED)
     _note(data.with_name(_REPLACEABLE), ticket)
 
@@ -42,7 +43,16 @@ def let_replace(data: Path, ticket: str = "") -> None:
 def is_replaceable(data: Path, ticket: str) -> bool:
     """Whether the move with this ticket destroys nothing there that exists nowhere else."""
     mark = data.with_name(_REPLACEABLE)
-    return is_empty(data) or (mark.exists() and mark.read_text() in ("", ticket))
+    if is_empty(data):
+        return True
+    allowed = mark.read_text() if mark.exists() else None
+    return allowed == ticket or (allowed == "" and not _is_written_since(data, mark.stat().st_mtime_ns))
+
+
+def _is_written_since(data: Path, time_ns: int) -> bool:
+    """A write sets both times. One alone is also set by a new name, or has come from another machine's clock."""
+    with closing(walk(data)) as tree:
+        return any(min(found.info.st_mtime_ns, found.info.st_ctime_ns) > time_ns for found in tree)
 
 
 def _note(path: Path, text: str) -> None:
@@ -65,10 +75,10 @@ def origin(data: Path, fresh: str) -> str:
     return mark.read_text()
 
 
-def is_of_another(data: Path, moment: str, host: str, origin: str) -> bool:
-    """Whether this copy is here, and of a volume that this host had before the one with that origin."""
+def is_of_another(data: Path, host: str, origin: str) -> bool:
+    """Whether a copy is here, and of a volume that this host had before the one with that origin."""
     mark = data.with_name(_SOURCE)
-    if not has_copy(data, moment) or not mark.exists():
+    if not mark.exists() or not any(data.parent.glob(f"{_COPY}*")):
         return False
     source, _, before = mark.read_text().partition(" ")
     return source == host and before not in ("", origin)

@@ -269,15 +269,16 @@ async def test_a_volume_that_was_deleted_replaces_no_copy(
         assert them.kept()["_copy-m1"] == {"table": b"one"} and "_copy-m2" not in them.kept()
 
 
-async def test_a_volume_that_was_made_anew_replaces_no_copy_until_that_is_given_up(tmp_path: Path) -> None:
-    """The engine makes it for the next task, which writes a new database there."""
+@pytest.mark.parametrize("base", ["m1", ""])
+async def test_a_volume_that_was_made_anew_replaces_no_copy_until_that_is_given_up(base: str, tmp_path: Path) -> None:
+    """The engine makes it for the next task, which writes a new database there. A larger group has no base."""
     async with pair(tmp_path) as them:
         await them.copy("m1")
         shutil.rmtree(tmp_path / "here/data")
         await them.here.volume_place("data")
         them.write("data/_data/table", b"new")
         them.taker = MomentCopies(cast("LocalEngine", them.there), them.dial, tmp_path / "take")
-        error = (await them.copy("m2", "m1", "w1:2"))["error"]
+        error = (await them.copy("m2", base, "w1:2"))["error"]
         assert "volume data was deleted on its node and made anew" in error and "`docker volume rm data`" in error
         assert them.kept() == {"_copy-m1": {"table": b"one"}, "_data": {}}
         shutil.rmtree(tmp_path / "there/data")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
@@ -19,7 +19,7 @@ from swarm.actors.images.transfer.engine import LocalEngine
 from swarm.actors.images.transfer.volumes import VolumeCopies, carried_out
 from swarm.http.server import Server
 from swarm.ports.storage import kept_copies
-from swarm.ports.storage.tree_copy import Receiver
+from swarm.ports.storage.tree_copy import Receiver, Sender
 
 
 class Engine:
@@ -340,3 +340,35 @@ async def test_a_volume_that_is_a_mount_point_is_refused_before_the_service_stop
     monkeypatch.setattr(os, "rename", rename)
     async with pair(tmp_path) as them:
         assert "is a mount point" in (await them.take())["error"]
+
+
+@pytest.mark.parametrize("written", ["old", "folder/new"])
+async def test_data_that_were_written_after_they_had_left_are_not_replaced(written: str, tmp_path: Path) -> None:
+    """The move away was ended after its last pass, or they are a copy that a service has started from."""
+    async with pair(tmp_path) as them:
+        place = await leave_old_data(them)
+        os.utime(place / "old", (2**32, 2**32))  # a time of the future is no write
+        kept_copies.let_replace(place)
+        assert await them.take() == {}
+        (place / "folder").mkdir()
+        (place / written).write_bytes(b"only here")
+        os.utime(place.with_name("_replaceable"), (1, 1))
+        assert "there are other data" in (await them.take("last"))["error"]
+        assert (place / written).read_bytes() == b"only here"
+
+
+async def test_a_volume_that_is_deleted_during_the_last_pass_does_not_arrive(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with pair(tmp_path) as them:
+        (tmp_path / "here/data/_data/zebra").write_bytes(b"comes after the table")
+        sender, parts = them.giver._given["data"].sender, Sender.parts
+
+        def deleting(*args: Any, **options: bool) -> Iterator[bytes]:
+            for part in parts(*args, **options):
+                shutil.rmtree(sender.root.parent, ignore_errors=True)
+                yield part
+
+        monkeypatch.setattr(Sender, "parts", deleting)
+        assert "error" in await them.take("last")
+        assert files(tmp_path / "there/data/_data") == {}

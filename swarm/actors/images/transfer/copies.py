@@ -206,7 +206,7 @@ class MomentCopies:
         host, origins = split_address(order["source"])[0], (await self._ask(order, origins=1))["origins"]
         places = {name: await place_of(self._engine, name) for name in names}
         for name, place in places.items():
-            if await threads.run_sync(kept_copies.is_of_another, place, order["base"], host, origins[name]):
+            if await threads.run_sync(kept_copies.is_of_another, place, host, origins[name]):
                 raise CopyBroken(
                     f"volume {name} was deleted on its node and made anew, so the last copy is kept; to go on with the new "
                     f"data, run `docker volume rm {name}` on the node with the copy; or, {FROM_COPY}"

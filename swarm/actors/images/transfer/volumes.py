@@ -114,6 +114,8 @@ class VolumeCopies:
     async def _parts(self, given: Given, have: int, is_last: bool) -> AsyncGenerator[bytes, None]:
         parts = given.sender.parts(have, is_at_rest=is_last)
         while (part := await threads.run_sync(next, parts, b"", limiter=self._busy)) != b"":
+            if not disk.is_directory(str(given.sender.root)):  # a pass leaves out what vanishes, and would end as whole
+                raise FileNotFoundError(f"{given.sender.root} was deleted while it moved")
             yield part
         if is_last:
             with suppress(OSError):  # a full disk is a reason to move
