@@ -27,6 +27,7 @@ from swarm.plan.doctor.services import (
     refusal_findings,
     refused_tasks,
     service_findings,
+    transfer_doors,
 )
 
 WEB = PublishedPort("web", 8080, 80)
@@ -116,3 +117,21 @@ def test_a_node_that_refuses_the_newest_task_is_named_with_the_reason() -> None:
     assert (finding.node, finding.remedy) == ("A", "systemctl restart docker") and gone in finding.text
     (finding,) = refusal_findings(ALL, {NodeId("b"): [RefusedTask("my web", "no such device")]})
     assert finding.remedy == "swarm svc why 'my web'"
+
+
+def test_the_port_for_images_is_tried_from_another_machine_where_there_is_something_to_get() -> None:
+    a, b, c = (Entry(NodeId(id), host) for id, host in zip("abc", ("10.0.0.1", "10.0.0.1", "10.0.0.2"), strict=True))
+    ports = {a.node_id: 4243, b.node_id: 0, c.node_id: 5000}
+    assert transfer_doors([a, b, c], ports) == {"c": [Door("a", a.host, 4243)], "a": [Door("c", c.host, 5000)]}
+    assert transfer_doors([a, b], ports) == {}
+
+
+def test_a_closed_port_for_images_is_a_suggestion_for_the_node_that_has_it() -> None:
+    published = [Door(NodeId("b"), "b", WEB.published)]
+    others = [Door(NodeId(id), id, 4243) for id in "abc"]
+    tried = Tried(published, (), (), ServiceFacts(("", "", "no answer", "no answer")), others)
+    found = list(service_findings(ALL, {NodeId("a"): tried}, [WEB]))
+    assert [(one.check, one.on, one.peers, one.is_suggestion) for one in found] == [
+        (Check.TRANSFER_PORT, name, ("A",), True) for name in "BC"
+    ]
+    assert found[0].text == "A cannot get images and volumes from this node: TCP port 4243: no answer"
