@@ -38,7 +38,7 @@ class Typist:
         if not self._pid:
             os.execvp(command[0], command)
         os.write(self._terminal, b'echo rea""dy\n')
-        self._until(b"\nready", START_S)
+        self._until(b"ready\r\n", START_S)  # a prompt may come between the line's echo and this
         time.sleep(0.2)  # the prompt
 
     def times(self, count: int) -> list[float]:
