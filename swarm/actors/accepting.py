@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from contextlib import AbstractAsyncContextManager
-from typing import Final, Protocol
+from typing import Protocol
 
 import trio
 
@@ -13,7 +13,7 @@ from swarm.runtime.actor import Actor
 from swarm.wire.routing.links import Links
 from swarm.wire.websocket.doorway import Doorway
 
-ACCEPT_RETRY_S: Final = 0.1
+ACCEPT_RETRY_S = 0.1
 """Seconds until the next attempt when this process has no descriptors left: open connections must end first."""
 
 

@@ -7,13 +7,12 @@ back while the daemon runs.
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import Final
 
 from attrs import define, field
 
-DISK_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
+DISK_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 """Upper bounds for disk writes and commits: a fast SSD takes half a millisecond, and a manager gives up after 5 s."""
-LOOP_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
+LOOP_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
 """Upper bounds for delays of the event loop."""
 
 

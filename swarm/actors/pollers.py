@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Final
 
 import trio
 from attrs import define, field
 
 from swarm.plan.networks.polls import READS_SEEN, next_read_by_s
 
-PROGRAMS_MAX: Final = 64
+PROGRAMS_MAX = 64
 """Programs that are told apart. Their names come from outside."""
 
 

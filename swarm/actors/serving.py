@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import trio
 from attrs import define, field
@@ -19,8 +19,8 @@ from swarm.ports.network.net import DialError
 
 log = logging.getLogger(__name__)
 
-LISTEN_RETRY_S: Final = 10.0
-FAREWELL_S: Final = 2.0
+LISTEN_RETRY_S = 10.0
+FAREWELL_S = 2.0
 """Seconds for sending answers when the node ends; one of them may be the answer to the request that ended it."""
 
 OpenSocket: TypeAlias = Callable[[], AbstractAsyncContextManager["trio.abc.Listener[trio.abc.HalfCloseableStream]"]]

@@ -8,14 +8,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from swarm.actors.set_aside import in_words
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)
 
-LOGGED_MAX: Final = 1_000
+LOGGED_MAX = 1_000
 """Objects of which it is remembered that they were logged. Others are logged again."""
 
 

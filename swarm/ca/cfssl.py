@@ -7,7 +7,7 @@ authority that leaves out the role or another name would lock nodes out, or let 
 from __future__ import annotations
 
 import json
-from typing import Any, Final
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -29,9 +29,9 @@ from swarm.ca.identity import PeerRole
 from swarm.ca.roots import first_root
 from swarm.ca.signing import load_authority_key
 
-CROSS_PROFILE: Final = "CA"
+CROSS_PROFILE = "CA"
 """The authority's profile for certificates that may sign others."""
-REASON_LENGTH_MAX: Final = 300
+REASON_LENGTH_MAX = 300
 
 
 def leaf_request(csr_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole) -> bytes:

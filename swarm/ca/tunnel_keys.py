@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-TUNNEL_KEY_BYTES: Final = 32
+TUNNEL_KEY_BYTES = 32
 
 
 def key_pair(random: bytes) -> tuple[str, str]:

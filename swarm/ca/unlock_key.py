@@ -6,10 +6,9 @@ It is Docker's form, so that its clients can be used too. Errors never repeat wh
 from __future__ import annotations
 
 import base64
-from typing import Final
 
-PREFIX: Final = "SWMKEY-1-"
-UNLOCK_KEY_BYTES: Final = 32
+PREFIX = "SWMKEY-1-"
+UNLOCK_KEY_BYTES = 32
 
 
 class UnlockKeyError(Exception):

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import re
 from shlex import quote
-from typing import Final
 
 from attrs import evolve
 
 from swarm.model.specs import Measure, Replicated, ScaleMetric, ServiceSpec
 from swarm.model.specs.autoscale import SHARES
 
-OFF: Final = "off"
-_BOUNDS: Final = re.compile(r"(\d{1,9})\.\.(\d{1,9})\Z")
-_EXAMPLES: Final = "write cpu=70%, memory=80%, command='wc -l </tmp/queue'=100 or url=http://localhost:8080/load=100"
+OFF = "off"
+_BOUNDS = re.compile(r"(\d{1,9})\.\.(\d{1,9})\Z")
+_EXAMPLES = "write cpu=70%, memory=80%, command='wc -l </tmp/queue'=100 or url=http://localhost:8080/load=100"
 
 
 def bounds(text: str) -> tuple[int, int]:

@@ -12,7 +12,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from tempfile import TemporaryDirectory
-from typing import Final
 
 import trio
 from attrs import define, field
@@ -34,10 +33,10 @@ from swarm.wire.local_link import DaemonLink, open_daemon
 from swarm.wire.messages.docker import ConnectDocker
 from swarm.wire.messages.programs import ProgramInput, ReadInput
 
-PART_BYTES: Final = 64 * 1024
-SOCKET_NAME: Final = "docker.sock"
+PART_BYTES = 64 * 1024
+SOCKET_NAME = "docker.sock"
 """In the context's directory, which only its owner may open."""
-_INPUT: Final = declaration(ReadInput(""))
+_INPUT = declaration(ReadInput(""))
 
 
 def serve(path: str | None, command: Sequence[str]) -> None:

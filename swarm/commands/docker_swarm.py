@@ -5,17 +5,17 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any
 
 from swarm.docker_api.moving import DockerSwarm, is_live
 from swarm.ports.clock import monotonic_seconds, pause
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-TIMEOUT_S: Final = 30
-STOP_S_MAX: Final = 60.0
+TIMEOUT_S = 30
+STOP_S_MAX = 60.0
 """Seconds that tasks may take to stop beyond their grace period."""
-LOOK_S: Final = 0.2
-NOWHERE: Final = "node.id==none"
+LOOK_S = 0.2
+NOWHERE = "node.id==none"
 """A constraint that no node meets. It stops a global service, which has no number of replicas."""
 
 

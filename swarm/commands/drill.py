@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
 
 import typer
 
@@ -24,14 +23,14 @@ from swarm.wire.messages.control import ListNodes, ListServices, NodeView
 from swarm.wire.messages.drills import GetDrill, StartDrill
 from swarm.wire.messages.foresight import Foresee
 
-STILL_S_MIN: Final = 30.0
+STILL_S_MIN = 30.0
 """A shorter standstill can end before its tasks run elsewhere."""
-STARTS_S: Final = 15.0
+STARTS_S = 15.0
 """Time for the last successor to start."""
-PORTS_MAX: Final = 5
+PORTS_MAX = 5
 """Published ports that are asked all the while."""
-POLL_S: Final = 1.0
-BACK_S: Final = 150.0
+POLL_S = 1.0
+BACK_S = 150.0
 """How long after the standstill the report is waited for."""
 
 

@@ -9,7 +9,6 @@ import subprocess
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Final
 
 from attrs import evolve, frozen
 
@@ -24,12 +23,12 @@ from swarm.runtime.errors import SwarmError
 from swarm.wire.log_lines import AGAIN
 from swarm.wire.messages.events import EventsSeen, FollowEvents
 
-_TIME_OF_DAY: Final = re.compile(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}")
-_DAY_S: Final = 86_400
-ATTEMPTS_MAX: Final = 30
+_TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}")
+_DAY_S = 86_400
+ATTEMPTS_MAX = 30
 """Attempts to continue after the leader or this node's daemon was lost, `ATTEMPT_PAUSE_S` apart."""
-ATTEMPT_PAUSE_S: Final = 0.5
-KEYS: Final[Mapping[str, Callable[[ClusterEvent], Iterable[str]]]] = {
+ATTEMPT_PAUSE_S = 0.5
+KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
     "type": lambda event: (event.subject,),
     "action": lambda event: (event.action,),
     "name": lambda event: (event.name,),
@@ -39,7 +38,7 @@ KEYS: Final[Mapping[str, Callable[[ClusterEvent], Iterable[str]]]] = {
     "by": lambda event: (event.by,),
 }
 """What `--filter` can name."""
-VALUES: Final[Mapping[str, type[StrEnum]]] = {"type": Subject, "action": Action}
+VALUES: Mapping[str, type[StrEnum]] = {"type": Subject, "action": Action}
 """Keys that have only these values."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from attrs import frozen
 
@@ -27,7 +27,7 @@ from swarm.wire.messages.control import CreateService, ListNodes, ListServices, 
 from swarm.wire.messages.networks import CreateNetwork, ListNetworks
 from swarm.wire.messages.secrets import CreateFile, ListFiles
 
-PATIENCE_S: Final = 5.0
+PATIENCE_S = 5.0
 """Seconds that a moved service must have been hopeless before it goes back: all that time it runs nowhere."""
 
 

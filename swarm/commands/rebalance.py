@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from swarm.commands import output
 from swarm.commands.context import Context, ExitCode, stop
@@ -16,11 +15,11 @@ from swarm.ports.clock import monotonic_seconds, pause
 from swarm.wire.messages.control import GetService, GetTask, ListTasks
 from swarm.wire.messages.rebalance import BeginMove, CallOffMove, PlanMoves
 
-LOOK_S: Final = 0.5
-MOVE_S_MAX: Final = 600.0
+LOOK_S = 0.5
+MOVE_S_MAX = 600.0
 """Seconds for one task. Pulling a large image takes minutes."""
-NOTHING: Final = "every task is where the scheduler would place it"
-_FAILED: Final = (TaskState.FAILED, TaskState.REJECTED)
+NOTHING = "every task is where the scheduler would place it"
+_FAILED = (TaskState.FAILED, TaskState.REJECTED)
 
 
 def rebalance(context: Context, service: str, plan: bool, wait: Wait) -> None:

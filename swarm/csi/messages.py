@@ -8,15 +8,15 @@ missing in the result.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 Table: TypeAlias = "Mapping[str, tuple[int, Any]]"
 
-MAP: Final[Table] = {"key": (1, str), "value": (2, str)}
+MAP: Table = {"key": (1, str), "value": (2, str)}
 VARINT, FIXED64, BYTES, FIXED32 = 0, 1, 2, 5
-_FIXED: Final = {FIXED64: 8, FIXED32: 4}
-_VARINT_BYTES_MAX: Final = 10
-_SIGN: Final = 1 << 63
+_FIXED = {FIXED64: 8, FIXED32: 4}
+_VARINT_BYTES_MAX = 10
+_SIGN = 1 << 63
 
 
 def encode(table: Table, values: Mapping[str, Any]) -> bytes:

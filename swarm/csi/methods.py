@@ -6,27 +6,27 @@ The numbers of fields are those of the interface's `csi.proto`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from swarm.csi.errors import CallError
 from swarm.csi.messages import MAP, Table, decode, encode
 from swarm.csi.unary import call
 
-TOPOLOGY: Final[Table] = {"segments": (1, MAP)}
-CAPABILITY: Final[Table] = {
+TOPOLOGY: Table = {"segments": (1, MAP)}
+CAPABILITY: Table = {
     "mount": (2, {"fs_type": (1, str), "mount_flags": (2, [str])}),
     "access_mode": (3, {"mode": (1, int)}),
 }
-VOLUME: Final[Table] = {
+VOLUME: Table = {
     "capacity_bytes": (1, int),
     "volume_id": (2, str),
     "volume_context": (3, MAP),
     "accessible_topology": (5, [TOPOLOGY]),
 }
-CAPABILITIES: Final[Table] = {"capabilities": (1, [{"one": (1, {"type": (1, int)})}])}
+CAPABILITIES: Table = {"capabilities": (1, [{"one": (1, {"type": (1, int)})}])}
 """`one` is what the interface calls `service` or `rpc`."""
 
-METHODS: Final[dict[str, tuple[Table, Table]]] = {
+METHODS: dict[str, tuple[Table, Table]] = {
     "Identity/GetPluginInfo": ({}, {"name": (1, str), "vendor_version": (2, str)}),
     "Identity/GetPluginCapabilities": ({}, CAPABILITIES),
     "Identity/Probe": ({}, {"ready": (1, {"value": (1, bool)})}),

@@ -8,7 +8,6 @@ and the outcome in the trailers.
 from __future__ import annotations
 
 import struct
-from typing import Final
 from urllib.parse import unquote
 
 import trio
@@ -19,15 +18,15 @@ from h2.exceptions import ProtocolError
 
 from swarm.csi.errors import CallError
 
-CODES: Final = (
+CODES = (
     "OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS", "PERMISSION_DENIED",
     "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE",
     "DATA_LOSS", "UNAUTHENTICATED",
 )  # fmt: skip
 """By their numbers."""
-ANSWER_BYTES_MAX: Final = 4 << 20
+ANSWER_BYTES_MAX = 4 << 20
 """As gRPC's own clients have it."""
-_STREAM: Final = 1
+_STREAM = 1
 
 
 async def call(socket: str, method: str, request: bytes, timeout_s: float) -> bytes:

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import reprlib
 from collections.abc import Iterable
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from attrs import frozen
 
 from swarm.model.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-NUMBER_MAX: Final = (1 << 63) - 1
-NAMED_DEPTH_MAX: Final = 4
+NUMBER_MAX = (1 << 63) - 1
+NAMED_DEPTH_MAX = 4
 """Levels that a refusal names below an unknown field: as many as Docker's own fields have."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any
 
 from attrs import frozen
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -42,7 +42,7 @@ class IfGiven:
         return self.kind.read(came, present, names) if is_given else present
 
 
-USUAL_POOL: Final = ("10.0.0.0/8",)
+USUAL_POOL = ("10.0.0.0/8",)
 """The addresses of networks in a Docker Swarm whose founder chose none. Some clients send them unasked."""
 
 
@@ -51,15 +51,15 @@ def is_usual_pool(pools: tuple[str, ...], prefix: int) -> bool:
     return pools == USUAL_POOL and prefix in (0, CHOSEN_PREFIX)
 
 
-_NO_NAMES: Final[Any] = None
+_NO_NAMES: Any = None
 """No setting of a cluster is a name or an id."""
-_HISTORY: Final = Field("TaskHistoryRetentionLimit", "task_history_limit", IfGiven(NUMBER, zero_counts=True), True)
-_AUTOLOCK: Final = Field("AutoLockManagers", "autolock", IfGiven(SWITCH, zero_counts=True), True)
-_EXPIRY: Final = Field("NodeCertExpiry", "certificate_expiry_s", IfGiven(DURATION))
-_FORCE_ROTATE: Final = Field("ForceRotate", "root_changes", IfGiven(unsigned(), zero_counts=True))
-_ELSEWHERE: Final = Plain(lambda _: None, lambda _: None)
+_HISTORY = Field("TaskHistoryRetentionLimit", "task_history_limit", IfGiven(NUMBER, zero_counts=True), True)
+_AUTOLOCK = Field("AutoLockManagers", "autolock", IfGiven(SWITCH, zero_counts=True), True)
+_EXPIRY = Field("NodeCertExpiry", "certificate_expiry_s", IfGiven(DURATION))
+_FORCE_ROTATE = Field("ForceRotate", "root_changes", IfGiven(unsigned(), zero_counts=True))
+_ELSEWHERE = Plain(lambda _: None, lambda _: None)
 """No setting: `roots.py` reads it."""
-SETTINGS: Final = Section(
+SETTINGS = Section(
     (
         Field(
             "Name",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 
 from swarm.docker_api.filters import Filters
 from swarm.docker_api.tasks import task_name
@@ -12,9 +12,9 @@ from swarm.model.specs import ContainerSpec
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 
-HANDLE_LENGTH: Final = 64
+HANDLE_LENGTH = 64
 """Characters of a container's id. Other executors have other handles."""
-UNITS: Final = ((86400, "days"), (3600, "hours"), (60, "minutes"), (1, "seconds"))
+UNITS = ((86400, "days"), (3600, "hours"), (60, "minutes"), (1, "seconds"))
 
 
 def containers(view: StoreView, filters: Filters, now: Instant, *, with_ended: bool) -> Iterator[dict[str, Any]]:

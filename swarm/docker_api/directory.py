@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from swarm.model.changes import Kind
 from swarm.model.ids import ID_RANDOM_BYTES, Instant, NodeId, ServiceId, TaskId, id_from_bytes
@@ -21,9 +21,9 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
 
-HOST: Final = "host"
-BRIDGE: Final = "bridge"
-PREDEFINED: Final = (HOST, BRIDGE)
+HOST = "host"
+BRIDGE = "bridge"
+PREDEFINED = (HOST, BRIDGE)
 """Networks that every machine has. Clients look them up like those of the cluster."""
 
 

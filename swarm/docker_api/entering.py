@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from ipaddress import ip_address
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from attrs import evolve, field, frozen
 
@@ -19,10 +19,10 @@ from swarm.model.specs import NEW_CLUSTER, ClusterSettings
 from swarm.model.states import Availability
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-DEFAULT_LISTEN: Final = "0.0.0.0:2377"
+DEFAULT_LISTEN = "0.0.0.0:2377"
 """Docker's client sends this unless the user gave an address."""
-_WITH_PORT: Final = re.compile(r"(\[[^\]]*\]|[^:]*):(\d{1,5})")
-COMMON: Final = ("ListenAddr", "AdvertiseAddr", "Availability")
+_WITH_PORT = re.compile(r"(\[[^\]]*\]|[^:]*):(\d{1,5})")
+COMMON = ("ListenAddr", "AdvertiseAddr", "Availability")
 
 Interfaces: TypeAlias = Callable[[str], str]
 """Returns the IP address of one of this machine's network interfaces; empty when there is none of this name."""

@@ -6,7 +6,7 @@ Docker has no events of a swarm's tasks and settings.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any
 
 from attrs import field, frozen
 
@@ -16,9 +16,9 @@ from swarm.docker_api.times import nanoseconds_of
 from swarm.model.ids import Instant
 from swarm.plan.events import ClusterEvent, Subject
 
-PAST_MAX: Final = 256
+PAST_MAX = 256
 """Most past events that a client gets, as with Docker."""
-_NAMELESS: Final = frozenset((Subject.NETWORK, Subject.SECRET, Subject.CONFIG))
+_NAMELESS = frozenset((Subject.NETWORK, Subject.SECRET, Subject.CONFIG))
 """These have a name in the store, and an id only in Docker's API."""
 
 

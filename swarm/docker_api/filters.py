@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from attrs import frozen
 
@@ -22,12 +22,12 @@ from swarm.model.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 State = TypeVar("State")
-EXPRESSION_LENGTH_MAX: Final = 256
-BRANCHES_MAX: Final = 3
+EXPRESSION_LENGTH_MAX = 256
+BRANCHES_MAX = 3
 """With names of 63 characters, the worst expression takes some milliseconds for each."""
-_BRANCH: Final = re.compile(r"[*+{(]|(?<![*+?}(])\?")
+_BRANCH = re.compile(r"[*+{(]|(?<![*+?}(])\?")
 """Whatever gives a text several ways through an expression. `.*?` and `(?:` are one each."""
-_NOTHING: Final = re.compile(r"(?!)")
+_NOTHING = re.compile(r"(?!)")
 
 
 @frozen

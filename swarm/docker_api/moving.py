@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from attrs import evolve, field, frozen
 
@@ -18,9 +18,9 @@ from swarm.model.specs import STOP_GRACE_S, ContainerSpec, Mount, Port, Replicat
 from swarm.model.states import FileKind, MountType, PublishMode
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-_NETWORK_KEYS: Final = ("Name", "Labels", "Internal", "Attachable")
-_ENDED: Final = frozenset(("complete", "shutdown", "failed", "rejected", "remove", "orphaned"))
-_OPTIONS_LEFT_OUT: Final = frozenset(("com.docker.network.driver.overlay.vxlanid_list",))
+_NETWORK_KEYS = ("Name", "Labels", "Internal", "Attachable")
+_ENDED = frozenset(("complete", "shutdown", "failed", "rejected", "remove", "orphaned"))
+_OPTIONS_LEFT_OUT = frozenset(("com.docker.network.driver.overlay.vxlanid_list",))
 
 
 @frozen

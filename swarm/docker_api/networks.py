@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import ip_address, ip_network
-from typing import Any, Final
+from typing import Any
 
 from swarm.docker_api.came import Came
 from swarm.docker_api.directory import ObjectIndex, derived_id, network_id
@@ -16,10 +16,10 @@ from swarm.model.states import TaskState
 from swarm.plan.networks.directory import address_of
 from swarm.plan.networks.virtual import virtual_address_on
 
-OVERLAY: Final = "overlay"
-VXLAN_OPTION: Final = "com.docker.network.driver.overlay.vxlanid_list"
-MTU_OPTION: Final = "com.docker.network.driver.mtu"
-ENCRYPTED_OPTION: Final = "encrypted"
+OVERLAY = "overlay"
+VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
+MTU_OPTION = "com.docker.network.driver.mtu"
+ENCRYPTED_OPTION = "encrypted"
 
 
 # --- showing them --------------------------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from attrs import evolve
 
@@ -13,8 +13,8 @@ from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, Role
 from swarm.plan.networks.directory import address_of
 
-ROLES: Final = {role.name.lower(): role for role in Role}
-AVAILABILITIES: Final = {availability.name.lower(): availability for availability in Availability}
+ROLES = {role.name.lower(): role for role in Role}
+AVAILABILITIES = {availability.name.lower(): availability for availability in Availability}
 
 
 def node_json(node: Node, tls: dict[str, str], leader: bool, reachable: bool | None) -> dict[str, Any]:

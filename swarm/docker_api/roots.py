@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import field, frozen
 
 from swarm.docker_api.came import Came, JsonFields
 
-FIELDS: Final = ("SigningCACert", "SigningCAKey", "ExternalCAs")
+FIELDS = ("SigningCACert", "SigningCAKey", "ExternalCAs")
 """The fields of `CAConfig` that are read here. They are never shown, so no client sends them back."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from ipaddress import IPv4Network
-from typing import Any, Final
+from typing import Any
 
 from swarm.docker_api.directory import ObjectIndex, network_id
 from swarm.docker_api.fields.container import UNSHOWN
@@ -20,10 +20,10 @@ from swarm.model.store.view import StoreView
 from swarm.plan.progress.counts import service_counts
 from swarm.plan.services.revise import is_job
 
-KEPT_MAX: Final = 20_000
+KEPT_MAX = 20_000
 """Most cached texts of services, and of tasks' specs: some 20 MB each. With more services, every list is generated
 again, since each text is dropped before its next use."""
-STOP_GRACE_NS: Final = 10_000_000_000
+STOP_GRACE_NS = 10_000_000_000
 
 
 def compact(value: object) -> bytes:

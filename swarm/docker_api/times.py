@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import Final
 
 from swarm.model.ids import Instant
 
-NONE: Final = "0001-01-01T00:00:00Z"
+NONE = "0001-01-01T00:00:00Z"
 """No time. Clients refuse an empty text."""
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_LAST_S: Final = 253402300799
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_LAST_S = 253402300799
 """The end of the year 9999."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from swarm.docker_api.came import Came
 from swarm.docker_api.times import time_text
@@ -13,8 +13,8 @@ from swarm.model.states import Availability, ClaimStep, Sharing, VolumeScope
 
 E = TypeVar("E", bound=StrEnum)
 
-SPEC: Final = "ClusterVolumeSpec"
-_STATES: Final = {
+SPEC = "ClusterVolumeSpec"
+_STATES = {
     ClaimStep.ATTACHING: "pending-publish",
     ClaimStep.ATTACHED: "published",
     ClaimStep.RELEASING: "pending-node-unpublish",

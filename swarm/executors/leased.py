@@ -7,13 +7,13 @@ lets a task start only with a lease, and the agent renews it.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Final, Protocol, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from attrs import evolve
 
 from swarm.executors.base import Controller, Exit, LogLine, LogOptions, Running, TaskExited, Workload
 
-CUT_OFF: Final = "the managers did not answer its node in time, and it must never run twice (--at-most-one)"
+CUT_OFF = "the managers did not answer its node in time, and it must never run twice (--at-most-one)"
 """Why a task was killed."""
 
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
-from typing import Final
 
 from attrs import evolve
 
@@ -25,8 +24,8 @@ from swarm.model.states import FileKind
 from swarm.model.template_text import ENV, TemplateError, Value
 from swarm.model.template_text import expand as expand  # executors of others import it from here
 
-_ROOTS: Final = ("Service", "Node", "Task")
-_FIELD: Final = re.compile(r"(?<![\w.)])\.([A-Za-z_]\w*)")
+_ROOTS = ("Service", "Node", "Task")
+_FIELD = re.compile(r"(?<![\w.)])\.([A-Za-z_]\w*)")
 """The first name of a placeholder."""
 
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from typing import Final
 
 import h11
 import trio
 
 from swarm.http.messages import Headers, Response
 
-RECEIVE_BYTES: Final = 64 * 1024
-ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024
+RECEIVE_BYTES = 64 * 1024
+ANSWER_BYTES_MAX = 64 * 1024 * 1024
 """The longest answer that `read` accepts."""
 
 

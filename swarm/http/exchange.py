@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 from email.utils import formatdate
 from http import HTTPStatus
-from typing import Final
 from urllib.parse import parse_qsl
 
 import h11
@@ -32,23 +31,23 @@ from swarm.http.streaming import stream
 
 log = logging.getLogger(__name__)
 
-RECEIVE_BYTES: Final = 64 * 1024
-SEND_BYTES: Final = 256 * 1024
+RECEIVE_BYTES = 64 * 1024
+SEND_BYTES = 256 * 1024
 """Complete answers are sent in parts of this size. A client has `Limits.take_s` for each."""
-UNREAD_BYTES_MAX: Final = 1024 * 1024
+UNREAD_BYTES_MAX = 1024 * 1024
 """The longest body that is skipped if the handler did not read it. After a longer one, the connection is closed."""
-PART_BYTES_MIN: Final = 1024
+PART_BYTES_MIN = 1024
 """What a part of a body counts at least: reading one takes as long as copying this much. A million chunks of one byte would keep
 the daemon busy for 12 s."""
-QUERY_FIELDS_MAX: Final = 1_000
-LINGER_S: Final = 2.0
+QUERY_FIELDS_MAX = 1_000
+LINGER_S = 2.0
 """Seconds for a client to read the answer while it is still sending its request. If the connection were closed at once,
 the client could lose the answer."""
-FAILED: Final = Refusal(500, "internal error; the daemon's log has the details")
-ENDED: Final = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
+FAILED = Refusal(500, "internal error; the daemon's log has the details")
+ENDED = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 """Errors of a connection that the client has closed, or does not read from."""
-REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
-WITHOUT_BODY: Final = (204, 304)
+REASONS = {status.value: status.phrase.encode() for status in HTTPStatus}
+WITHOUT_BODY = (204, 304)
 
 
 class Owed:

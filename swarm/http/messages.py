@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from attrs import evolve, field, frozen
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 """Names and values in the order in which they are sent. Names are not case-sensitive."""
-JSON_TYPE: Final = "application/json"
-TEXT_TYPE: Final = "text/plain; charset=utf-8"
-BODY_BYTES_MAX: Final = 4 * 1024 * 1024
+JSON_TYPE = "application/json"
+TEXT_TYPE = "text/plain; charset=utf-8"
+BODY_BYTES_MAX = 4 * 1024 * 1024
 """The default limit for a body that a handler reads."""
 
 

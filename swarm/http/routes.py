@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Final
 from urllib.parse import unquote
 
 from attrs import evolve, frozen
 
 from swarm.http.messages import Handler, HttpRequest, Refusal
 
-_VERSION: Final = re.compile(r"/v([0-9]{1,4})\.([0-9]{1,4})(?=/|\Z)")
-NOT_FOUND: Final = Refusal(404, "page not found")
+_VERSION = re.compile(r"/v([0-9]{1,4})\.([0-9]{1,4})(?=/|\Z)")
+NOT_FOUND = Refusal(404, "page not found")
 
 
 @frozen

@@ -6,13 +6,12 @@ import logging
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Final
 
 import trio
 
 log = logging.getLogger(__name__)
 
-GONE_S: Final = 1.0
+GONE_S = 1.0
 """A client that has closed its side may still read. Its stream ends after this many seconds without data."""
 
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Final
 
 from attrs import field, frozen
 
 from swarm.model.ids import Instant, NodeId
 
-EVERY_S_MIN: Final = 10.0
+EVERY_S_MIN = 10.0
 """A copy pauses the service each time."""
-COPIES_MAX: Final = 3
+COPIES_MAX = 3
 
 
 class OnLoss(StrEnum):
@@ -99,4 +98,4 @@ class Copies:
     """The newest last."""
 
 
-NO_COPIES: Final = Copies()
+NO_COPIES = Copies()

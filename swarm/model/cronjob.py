@@ -5,8 +5,6 @@ https://crazymax.dev/swarm-cronjob/usage/docker-labels/
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import evolve
 
 from swarm.model.specs import (
@@ -23,8 +21,8 @@ from swarm.model.specs import (
 )
 from swarm.model.states import RestartCondition
 
-PREFIX: Final = "swarm.cronjob."
-RUN_RESTARTS: Final = RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=2)
+PREFIX = "swarm.cronjob."
+RUN_RESTARTS = RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=2)
 """How a job's tasks are restarted when nobody says so and somebody waits for the run's end. Without a limit it would never fail,
 and without restarts it would end with its node."""
 

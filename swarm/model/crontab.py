@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Final
 from zlib import crc32
 
 from attrs import frozen
 
-MONTHS: Final = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]
-DAYS: Final = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"]
-NICKNAMES: Final = {
+MONTHS = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]
+DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"]
+NICKNAMES = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
     "@monthly": "0 0 1 * *",
@@ -23,11 +22,11 @@ NICKNAMES: Final = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
-_DAYS: Final = {2: 29, 4: 30, 6: 30, 9: 30, 11: 30}
+_DAYS = {2: 29, 4: 30, 6: 30, 9: 30, 11: 30}
 """The longest that these months can be. All others have 31 days."""
-CACHED: Final = 4096
+CACHED = 4096
 """Schedules that are kept in their read form."""
-_PART: Final = re.compile(r"(\*|\?|h(?:\((\w+)-(\w+)\))?|\w+)(?:-(\w+))?(?:/(\d+))?", re.ASCII)
+_PART = re.compile(r"(\*|\?|h(?:\((\w+)-(\w+)\))?|\w+)(?:-(\w+))?(?:/(\d+))?", re.ASCII)
 
 
 @frozen
@@ -45,7 +44,7 @@ class _Field:
         return 6 if self.last == 7 else self.last
 
 
-_FIELDS: Final = (
+_FIELDS = (
     _Field("minute", 0, 59, {}, 59),
     _Field("hour", 0, 23, {}, 23),
     _Field("day of the month", 1, 31, {}, 28),

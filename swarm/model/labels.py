@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from swarm.model.durations import duration_s
 
-STACK_LABEL: Final = "com.docker.stack.namespace"
+STACK_LABEL = "com.docker.stack.namespace"
 """The stack that a service, network, secret or config belongs to."""
-SHARED_DATA_LABEL: Final = "swarm.shared-data"
+SHARED_DATA_LABEL = "swarm.shared-data"
 """Set on a service's containers, with any value but `false`: others may write to its volumes and directories, too."""
-STOP_DELAY_LABEL: Final = "swarm.stop-delay"
+STOP_DELAY_LABEL = "swarm.stop-delay"
 """Set on a service: the time between the moment when nothing leads to a task any more and its stop signal."""
-STOP_DELAY_S_MAX: Final = 600.0
+STOP_DELAY_S_MAX = 600.0
 
 
 def stop_delay_s(labels: Mapping[str, str]) -> float | None:

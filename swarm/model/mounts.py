@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import PurePosixPath
-from typing import Final
 
 from swarm.model.ids import ServiceId, Slot
 from swarm.model.specs import ANYWHERE, EXTERNAL, ContainerSpec, Global, GlobalJob, Mount, ServiceSpec
 from swarm.model.states import MountType
 from swarm.model.template_text import TemplateError, Value, expand
 
-GROUP: Final = "group:"
+GROUP = "group:"
 """Before the name of a group of drivers' volumes, as the source of a mount."""
-_OF_THE_MACHINE: Final = (
+_OF_THE_MACHINE = (
     "/bin", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr", "/var/log", "/var/run",
 )  # fmt: skip
-_OF_ALL: Final = ("/", "/tmp", "/tmp/.X11-unix", "/var/lib/docker", "/var/lib/docker/volumes")
+_OF_ALL = ("/", "/tmp", "/tmp/.X11-unix", "/var/lib/docker", "/var/lib/docker/volumes")
 
 
 def is_written_data(mount: Mount) -> bool:

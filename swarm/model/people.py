@@ -7,16 +7,15 @@ from __future__ import annotations
 
 import re
 from enum import IntEnum
-from typing import Final
 
 from attrs import field, frozen
 
 from swarm.model.ids import Instant, is_id
 
-NAME: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
+NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
 """Part of a certificate's subject and of its host names."""
 
-MARK: Final = "@"
+MARK = "@"
 """Tells people from nodes and planners wherever the author of a change is named: `@anna`."""
 
 

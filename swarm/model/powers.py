@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import Final
 
 from swarm.model.quote import quoted
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import MountType, NetworkMode, PidMode
 
-PRIVILEGED: Final = "privileged"
-HOST_NAMESPACES: Final = "host-namespaces"
-DEVICES: Final = "devices"
-BINDS: Final = "binds"
-KINDS: Final[Mapping[str, str]] = MappingProxyType(
+PRIVILEGED = "privileged"
+HOST_NAMESPACES = "host-namespaces"
+DEVICES = "devices"
+BINDS = "binds"
+KINDS: Mapping[str, str] = MappingProxyType(
     {
         PRIVILEGED: "containers that may do everything that root may",
         HOST_NAMESPACES: "containers with the node's processes, network, shared memory, users, control groups or host name",
@@ -23,11 +22,11 @@ KINDS: Final[Mapping[str, str]] = MappingProxyType(
     }
 )
 """What each kind stands for, in words."""
-GPU: Final = "gpu"
+GPU = "gpu"
 """The resource that nodes offer for each GPU that they find."""
-_TOLD: Final = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm")
+_TOLD = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm")
 """The beginnings of the devices that nodes describe."""
-_HOST: Final = "host"
+_HOST = "host"
 
 
 def refusals(text: str) -> tuple[str, ...]:

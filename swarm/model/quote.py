@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-QUOTED_MAX: Final = 60
+QUOTED_MAX = 60
 """Characters that are shown: enough to find the place, and several fit on a screen."""
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
-from typing import Final
 
 from attrs import evolve
 
@@ -17,15 +16,15 @@ from swarm.model.quote import quoted
 from swarm.model.specs import ContainerSpec, FileUse, Mount
 from swarm.model.states import FileKind, MountType
 
-KINDS: Final = ("nfs", "cifs")
-LOGIN: Final = "credentials"
+KINDS = ("nfs", "cifs")
+LOGIN = "credentials"
 """The volume option that names the secret with the login. The engine never sees the option itself."""
-_REMOTE: Final = frozenset({"nfs", "nfs4", "cifs", "smb3"})
-_VERSION: Final = re.compile(r"(?:nfs)?vers=")
-_NFS_VERSION: Final = "nfsvers=4"
+_REMOTE = frozenset({"nfs", "nfs4", "cifs", "smb3"})
+_VERSION = re.compile(r"(?:nfs)?vers=")
+_NFS_VERSION = "nfsvers=4"
 """Engines call the kernel without the help of `mount.nfs`, and the kernel would begin with version 3."""
-_PASSWORD: Final = re.compile(r"pass(?:word)?2?=", re.IGNORECASE)
-_DIGEST_LENGTH: Final = 16
+_PASSWORD = re.compile(r"pass(?:word)?2?=", re.IGNORECASE)
+_DIGEST_LENGTH = 16
 
 
 def share_options(kind: str, source: str, options: str, secret: str) -> dict[str, str]:

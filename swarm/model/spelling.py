@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from ipaddress import ip_address
 from signal import Signals
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from attrs import evolve, fields
 
@@ -49,19 +49,19 @@ from swarm.model.states import FileKind
 
 T = TypeVar("T")
 
-ARCHITECTURES: Final = {
+ARCHITECTURES = {
     "x86_64": "amd64",
     "aarch64": "arm64",
     **dict.fromkeys(("armv5tel", "armv6l", "armv7l", "armv8l"), "arm"),
     **dict.fromkeys(("i386", "i486", "i586", "i686"), "386"),
 }
 """Maps the kernel's names, which engines report, to those in images."""
-_BLANKS: Final = re.compile(r"\s+")
-_REAL_TIME: Final = {"RTMIN+": (34, 1), "RTMAX-": (64, -1)}
+_BLANKS = re.compile(r"\s+")
+_REAL_TIME = {"RTMIN+": (34, 1), "RTMAX-": (64, -1)}
 """Linux's first and last signal without a name, as the C library counts."""
 
 
-CACHED_SPECS: Final = 256
+CACHED_SPECS = 256
 """Specs of which the canonical form is kept: those that a rolling update compares for each of its tasks."""
 
 

@@ -7,8 +7,6 @@ run it. Fields that only inform people, such as when a task began to run, may be
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarm.model.addresses.networks import PART_PREFIX, part_prefix
 from swarm.model.changes import Create, Group, Update
 from swarm.model.driver_volumes import DriverVolume
@@ -30,74 +28,74 @@ from swarm.model.specs import (
 )
 from swarm.model.states import EndpointMode, MountType, PidMode, PublishMode
 
-FILES_AND_NETWORKS: Final = 2
+FILES_AND_NETWORKS = 2
 """Secrets, configs, networks, and containers' security options."""
-NETWORK_OPTIONS: Final = 3
+NETWORK_OPTIONS = 3
 """Options and small subnets of networks, ports bound to one address, containers' name servers and view of processes."""
-PROCESS_HEALTH: Final = 3
+PROCESS_HEALTH = 3
 """Health checks of plain processes."""
-ENDPOINT_MODE: Final = 4
+ENDPOINT_MODE = 4
 """Virtual addresses of services. Managers store them; an older node answers with the tasks' addresses instead."""
-PORTS_ON_EVERY_NODE: Final = 4
+PORTS_ON_EVERY_NODE = 4
 """Published ports that lead to tasks on all nodes."""
-CONTAINER_DETAILS: Final = 4
+CONTAINER_DETAILS = 4
 """Containers' order when memory runs out, health checks' interval until the first success, and options of binds."""
-ATTACHABLE_NETWORKS: Final = 4
+ATTACHABLE_NETWORKS = 4
 """Networks that every node is on. Only managers need to know."""
-SWAP_LIMIT: Final = 4
+SWAP_LIMIT = 4
 """Limits of swap."""
-TUNNELS: Final = 4
+TUNNELS = 4
 """Encrypted tunnels between nodes: networks that use nothing else, and the age and replacement of keys."""
-ROOT_ROTATION: Final = 4
+ROOT_ROTATION = 4
 """The replacement of the cluster's root, and external certificate authorities."""
-LOCKED_MANAGERS: Final = 4
+LOCKED_MANAGERS = 4
 """Managers that encrypt their disks with an unlock key."""
-LIMITED_TOKENS: Final = 4
+LIMITED_TOKENS = 4
 """Join tokens with a limit of uses or time."""
-IPV6_NETWORKS: Final = 4
+IPV6_NETWORKS = 4
 """Networks with IPv6 addresses."""
-EXAMINATIONS: Final = 4
+EXAMINATIONS = 4
 """Nodes that measure themselves for `swarm doctor`."""
-RETIRED_CERTIFICATES: Final = 5
+RETIRED_CERTIFICATES = 5
 """Managers' certificates that no longer count before they expire."""
-DEVICES: Final = 5
+DEVICES = 5
 """Devices of nodes in containers."""
-ADDRESS_POOLS: Final = 6
+ADDRESS_POOLS = 6
 """Addresses from which the subnets of networks are taken."""
-SMALL_NETWORKS: Final = 6
+SMALL_NETWORKS = 6
 """Networks whose nodes have parts of another size than that which follows from the subnet's."""
-ISOLATION: Final = 6
+ISOLATION = 6
 """Privileged containers, those that share namespaces with their node, GPUs and other runtimes."""
-START_ORDER: Final = 6
+START_ORDER = 6
 """Services whose tasks wait for other services. Only managers need to know."""
-SCHEDULES: Final = 6
+SCHEDULES = 6
 """Jobs that run by themselves at certain times. Only managers need to know."""
-AUTOSCALING: Final = 6
+AUTOSCALING = 6
 """Services that scale by themselves. Older nodes do not measure, and count as silent."""
-AT_MOST_ONE: Final = 6
+AT_MOST_ONE = 6
 """Tasks that their nodes stop when the managers do not answer."""
-VOLUME_HOMES: Final = 6
+VOLUME_HOMES = 6
 """Volumes that their tasks follow, and those that are to stay behind. Managers before that know no such objects."""
-FENCES: Final = 6
+FENCES = 6
 """Nodes that are surely off, as an operator says. Only managers need to know."""
-DRIVER_VOLUMES: Final = 6
+DRIVER_VOLUMES = 6
 """Volumes that drivers make. Managers before that know no such objects, and nodes cannot mount them."""
-PEOPLE: Final = 6
+PEOPLE = 6
 """People with certificates of their own. Managers tell them from nodes."""
-FILE_TEMPLATES: Final = 6
+FILE_TEMPLATES = 6
 """Secrets and configs whose placeholders each task's node expands."""
-SECRET_DRIVERS: Final = 6
+SECRET_DRIVERS = 6
 """Secrets whose content a driver has. Only managers need to know."""
-REFUSALS: Final = 6
+REFUSALS = 6
 """Nodes that refuse tasks with power over them, and say which devices they have."""
-REBALANCING: Final = 6
+REBALANCING = 6
 """Tasks that move by themselves to nodes that came late. Only managers need to know."""
-STUCK_TASKS_STOP: Final = 6
+STUCK_TASKS_STOP = 6
 """Nodes whose drain stops tasks that fit nowhere else."""
-VERSION: Final = AT_MOST_ONE
+VERSION = AT_MOST_ONE
 """This version; every node reports its own. Everything that is not released yet shares the newest number."""
 
-_USUAL: Final = Isolation()
+_USUAL = Isolation()
 
 
 def task_version(task: TaskSpec) -> int:

@@ -15,33 +15,32 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import takewhile
 from math import ceil, inf, sqrt
-from typing import Final
 
 from attrs import evolve, frozen
 
 from swarm.model.ids import Instant
 from swarm.model.specs.autoscale import SHARES, Autoscale, ScaleMetric
 
-TOLERANCE: Final = 0.10
+TOLERANCE = 0.10
 """Nothing changes while the load differs from the target by less than this share."""
-SETTLED_S: Final = 30.0
+SETTLED_S = 30.0
 """Age from which a running task counts. Programs are busy, or idle, while they start."""
-PERIOD_S: Final = 3.0
+PERIOD_S = 3.0
 """Seconds between two measurements, and between two decisions."""
-FRESH_S: Final = 10.0
+FRESH_S = 10.0
 """Age up to which a figure is an answer. Older ones are a task's last value."""
-LASTING_S: Final = 8.0
+LASTING_S = 8.0
 """Seconds for which a load must ask for more: three measurements."""
-RAISE_PAUSE_S: Final = 15.0
-RAISE_MIN: Final = 4
+RAISE_PAUSE_S = 15.0
+RAISE_MIN = 4
 """Tasks that one raise may add in any case. Otherwise it at most doubles their number."""
-LOWER_AFTER_S: Final = 300.0
-LEVEL_SAMPLES_MIN: Final = 10
+LOWER_AFTER_S = 300.0
+LEVEL_SAMPLES_MIN = 10
 """Earlier decisions without which a level cannot be called new."""
-SURE_SAMPLES_MIN: Final = 5
-SURE_ERRORS: Final = 3.0
+SURE_SAMPLES_MIN = 5
+SURE_ERRORS = 3.0
 """Standard errors by which the average has to exceed the target."""
-_ROUNDING: Final = 1e-9
+_ROUNDING = 1e-9
 
 
 @frozen

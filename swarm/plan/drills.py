@@ -6,7 +6,6 @@ Pure. The managers' state is looked at again and again; a task counts as running
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
 from attrs import define, field, frozen
 
@@ -17,9 +16,9 @@ from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 
-JOBS: Final = (ReplicatedJob, GlobalJob)
+JOBS = (ReplicatedJob, GlobalJob)
 """They end, so that a task of theirs that does not run is no gap."""
-NAMED_MAX: Final = 5
+NAMED_MAX = 5
 """Problems that are named before a drill is refused."""
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
-from typing import Final
 
 from attrs import field, frozen
 
@@ -24,9 +23,9 @@ from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import author_name, node_name
 from swarm.model.store.view import StoreView
 
-MANAGERS: Final = "managers"
+MANAGERS = "managers"
 """The author of changes that no operator asked for, such as an automatic rollback."""
-KINDS: Final = frozenset(Kind) - {Kind.REVISION, Kind.VOLUME, Kind.DRIVER_VOLUME}
+KINDS = frozenset(Kind) - {Kind.REVISION, Kind.VOLUME, Kind.DRIVER_VOLUME}
 """The tables whose changes may have events. Revisions come with their services, and homes of volumes with their tasks."""
 
 
@@ -63,7 +62,7 @@ class Action(StrEnum):
     """The run of a job was due, and did not begin."""
 
 
-TASK_ACTIONS: Final = {
+TASK_ACTIONS = {
     TaskState.RUNNING: Action.START,
     TaskState.COMPLETE: Action.COMPLETE,
     TaskState.SHUTDOWN: Action.STOP,
@@ -72,7 +71,7 @@ TASK_ACTIONS: Final = {
     TaskState.ORPHANED: Action.FAIL,
 }
 
-RUN_ACTIONS: Final = {
+RUN_ACTIONS = {
     RunState.RUNNING: Action.START,
     RunState.COMPLETED: Action.COMPLETE,
     RunState.FAILED: Action.FAIL,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from attrs import define, evolve, field
 
@@ -23,12 +23,12 @@ from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.events import KINDS, Action, ClusterEvent, Subject, events_of, is_entered, past_events
 
-EVENTS_MAX: Final = 5_000
+EVENTS_MAX = 5_000
 """Events of tasks that are kept, and as many of everything else. An event takes about 1 KB."""
 
 Position: TypeAlias = tuple[int, int]
 """The entry of the log, and the event's number within it."""
-BEGINNING: Final[Position] = (0, 0)
+BEGINNING: Position = (0, 0)
 Kept: TypeAlias = deque[tuple[Position, ClusterEvent]]
 """Events get their position when they are read. Most are pushed out before that."""
 

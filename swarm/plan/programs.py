@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Iterable
-from typing import Final
 
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
 
-PREFIX_MIN: Final = 2
+PREFIX_MIN = 2
 """Fewer characters are treated as a mistake, not as the beginning of an id."""
-TEXT_MAX: Final = 200
+TEXT_MAX = 200
 """Characters of a command that its event keeps."""
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from attrs import define, field, frozen
 
@@ -34,13 +34,13 @@ from swarm.plan.schedule.preferences import Path, path_of
 from swarm.plan.schedule.room import Room
 from swarm.plan.slices import Slices
 
-MOVES_MAX: Final = 1_000
+MOVES_MAX = 1_000
 """Moves in one plan."""
-STAYED_S: Final = 600.0
+STAYED_S = 600.0
 """Seconds for which a node must have stayed before tasks move by themselves."""
-SHARE_AN_HOUR: Final = 0.1
+SHARE_AN_HOUR = 0.1
 """The part of a service's tasks that move by themselves in an hour; one at least."""
-HOUR_S: Final = 3600.0
+HOUR_S = 3600.0
 
 Crowd: TypeAlias = tuple[int, ...]
 """How full a node is for a service: its tasks in each branch of the preferred labels, its tasks here, and all tasks here."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 from attrs import define, field, frozen
 
@@ -23,11 +23,11 @@ from swarm.model.store.view import StoreView
 from swarm.plan.base import Planner
 from swarm.plan.progress.rehearsal import Rehearsal
 
-GRACE_S: Final = 5.0
+GRACE_S = 5.0
 """What is decided today and was not so much later was not decided at all."""
-WAKES_MAX: Final = 5
+WAKES_MAX = 5
 """Moments at which a planner wakes up that are tried for one entry."""
-NOTHING: Final = "nothing"
+NOTHING = "nothing"
 
 Key: TypeAlias = tuple[str, str]
 

@@ -6,8 +6,6 @@ is to undo what somebody has changed.
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import evolve
 
 from swarm.model.changes import Group
@@ -18,7 +16,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.autoscale import ScaleStep
 from swarm.plan.services.revise import revise
 
-AUTHOR: Final = "scaling"
+AUTHOR = "scaling"
 """The author of these revisions."""
 
 

@@ -6,7 +6,6 @@ Nothing is measured unless a service scales by it, or somebody has looked at it 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Final
 
 from attrs import define, field, frozen
 
@@ -18,13 +17,13 @@ from swarm.model.store.view import StoreView
 from swarm.model.usage import TaskUsage
 from swarm.plan.autoscale import SETTLED_S, Figure
 
-EVERYTHING: Final = ServiceId("*")
+EVERYTHING = ServiceId("*")
 """Somebody looks at all services."""
-LOOK_S: Final = 30.0
+LOOK_S = 30.0
 """Seconds for which a service is measured after somebody has looked at it."""
-SHOWN_MAX: Final = 2_000
+SHOWN_MAX = 2_000
 """Tasks whose figures go to one reader at a time: 100 kB."""
-KEPT_S: Final = 60.0
+KEPT_S = 60.0
 """Seconds for which a task's last figures are shown."""
 
 

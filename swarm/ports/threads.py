@@ -11,16 +11,16 @@ import os
 import subprocess
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
 Ts = TypeVarTuple("Ts")
 T = TypeVar("T")
-REFUSED: Final = "can't start new thread"
+REFUSED = "can't start new thread"
 """What Python says when the system refuses a thread."""
-PAUSE_S_MIN: Final = 0.05
-PAUSE_S_MAX: Final = 1.0
+PAUSE_S_MIN = 0.05
+PAUSE_S_MAX = 1.0
 
 
 async def run_sync(

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-DOUBLINGS_MAX: Final = 64
+DOUBLINGS_MAX = 64
 """More doublings change nothing, and a float overflows at 1,024, which some hours of failures would reach."""
 
 

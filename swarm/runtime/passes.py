@@ -19,15 +19,14 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Final
 
 import trio
 
-PATIENT_S: Final = 0.005
+PATIENT_S = 0.005
 """Seconds of one pass that patient actors share. The turn that goes beyond it adds up to 10 ms."""
-GATE_S: Final = 0.005
+GATE_S = 0.005
 """Seconds of a pass after which gates are closed."""
-GATE_TASKS: Final = 32
+GATE_TASKS = 32
 """Tasks that a closed gate lets through in each pass. A message of a node takes 0.1 to 0.3 ms."""
 
 
@@ -53,7 +52,7 @@ class _Passes(threading.local):
         self.current = _Pass()
 
 
-_passes: Final = _Passes()
+_passes = _Passes()
 
 
 def watch_passes() -> None:

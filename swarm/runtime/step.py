@@ -14,13 +14,13 @@ from __future__ import annotations
 import threading
 from collections import deque
 from types import TracebackType
-from typing import Final, Protocol
+from typing import Protocol
 
 import trio
 
-STEP_S: Final = 0.002
+STEP_S = 0.002
 """Seconds after which the rest of the queue is left to its tasks. As long as an actor's batch of turns."""
-STEP_ROUNDS: Final = 128
+STEP_ROUNDS = 128
 """Most entries that run in one step. It also bounds a step under a virtual clock, which stands still."""
 
 
@@ -45,7 +45,7 @@ class _Step(threading.local):
         self.last: deque[Prompt] = deque()
 
 
-_step: Final = _Step()
+_step = _Step()
 
 
 def in_this_step(woken: Prompt, *, last: bool = False) -> bool:

@@ -7,7 +7,7 @@ A manager that none of the keys opens is lost, which is a violation.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -23,7 +23,7 @@ from swarm.testing.doubles.memory_files import MemoryFiles
 if TYPE_CHECKING:
     from swarm.testing.sim_node import SimNode
 
-TRY_AGAIN_S: Final = 0.5
+TRY_AGAIN_S = 0.5
 
 
 class KeyKeepers:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-LOOPBACK: Final = "127.0.0.1"
+LOOPBACK = "127.0.0.1"
 
 
 def split_address(address: str) -> tuple[str, int]:

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar, cast
+from typing import Any, Self, TypeVar, cast
 
 from swarm.ports.clock import monotonic_seconds
 from swarm.ports.storage.home import SCHEME
@@ -33,13 +33,13 @@ from swarm.wire.registry import tag_of
 R = TypeVar("R")
 T = TypeVar("T")
 
-LENGTH_BYTES: Final = 4
-RECEIVE_BYTES: Final = 256 * 1024
-CONNECT_S: Final = 5.0
+LENGTH_BYTES = 4
+RECEIVE_BYTES = 256 * 1024
+CONNECT_S = 5.0
 """Seconds for the daemon to accept the connection. A healthy one accepts at once."""
-IDLE_S: Final = 1.0
+IDLE_S = 1.0
 """Seconds without news after which `idle` is called, so that a waiting command can say so."""
-LANE: Final = "single"
+LANE = "single"
 
 
 class NoDaemon(SwarmError):

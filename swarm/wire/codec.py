@@ -8,7 +8,7 @@ raises INVALID, never any other exception. The answer of a request that returns 
 from __future__ import annotations
 
 from types import NoneType
-from typing import Any, Final
+from typing import Any
 
 import msgpack
 
@@ -26,9 +26,9 @@ from swarm.wire.mux.frames import (
 from swarm.wire.registry import WireMessage, by_class
 from swarm.wire.registry import declared as all_declared
 
-NODE_LISTS_MAX: Final = 65_536
+NODE_LISTS_MAX = 65_536
 """Most lists and maps in a worker's body. A report of a thousand tasks with five ports each has 8,000."""
-_pack: Final = Packing()
+_pack = Packing()
 
 
 def prepare() -> None:

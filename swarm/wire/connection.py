@@ -8,7 +8,7 @@ cost one websocket message. The reader always reads, and hands on what arrives w
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any
 
 import trio
 
@@ -22,7 +22,7 @@ from swarm.wire.mux import mux as m
 from swarm.wire.mux.frames import BATCH_BYTES, OFFER, STREAM, Frame, FrameError, decode_batch, encode_batch
 from swarm.wire.mux.state import MuxClosed, MuxLimits, ProtocolError, TooManyCalls
 
-FLUSH_S: Final = 2.0
+FLUSH_S = 2.0
 """Seconds to send what is left, GoAway included, once a connection ends."""
 
 
@@ -317,7 +317,7 @@ class Connection:
             incoming.cancelled()
 
 
-_ON: Final[dict[type, Callable[[Connection, Any], None]]] = {
+_ON: dict[type, Callable[[Connection, Any], None]] = {
     e.Up: Connection._on_up,
     e.Opened: Connection._on_opened,
     e.Answered: Connection._on_answered,

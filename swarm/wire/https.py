@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ssl
-from typing import Final
 from urllib.parse import urlsplit
 
 import trio
@@ -12,8 +11,8 @@ from swarm.ca.credentials import Credentials
 from swarm.http.client import BadAnswer, fetch, read
 from swarm.wire.websocket.tls import client_context
 
-TIMEOUT_S: Final = 5.0
-ANSWER_BYTES_MAX: Final = 256 * 1024
+TIMEOUT_S = 5.0
+ANSWER_BYTES_MAX = 256 * 1024
 
 
 class HttpsError(Exception):

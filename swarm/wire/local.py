@@ -15,7 +15,7 @@ import stat
 import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import Final, Protocol
+from typing import Protocol
 
 import trio
 
@@ -24,17 +24,17 @@ from swarm.ports.network.net import DialError, Transport, TransportClosed
 from swarm.ports.system.login import login_of
 from swarm.wire.mux.frames import MESSAGE_BYTES_MAX
 
-LENGTH_BYTES: Final = 4
-LOCAL_SOCKET: Final = "the local socket"
-LOCAL_SOCKET_OF: Final = "the local socket of "
+LENGTH_BYTES = 4
+LOCAL_SOCKET = "the local socket"
+LOCAL_SOCKET_OF = "the local socket of "
 """Before the name of a person. The history of services shows it."""
-BACKLOG: Final = 4096
+BACKLOG = 4096
 """Connections that wait to be accepted. The kernel lowers it to `net.core.somaxconn`, which is what Docker's socket has. Clients
 that connect without blocking, as Go's do, are turned away when it is full."""
-RECEIVE_BYTES: Final = 64 * 1024
-CHECK_S: Final = 5.0
+RECEIVE_BYTES = 64 * 1024
+CHECK_S = 5.0
 """Seconds without a connection after which the socket's file is looked for."""
-PATH_BYTES_MAX: Final = 107
+PATH_BYTES_MAX = 107
 """The kernel's limit for the path of a unix socket."""
 
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from typing import Final
 
 from swarm.ports.entropy import SystemEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -19,10 +18,10 @@ from swarm.wire.mux.events import Cancelled, Ended, Failed, GoneAway, ItemArrive
 from swarm.wire.mux.frames import STREAM
 from swarm.wire.registry import tag_of
 
-WINDOW: Final = 16
+WINDOW = 16
 """Parts of the output that may be under way."""
-_INPUT: Final = declaration(ReadInput(""))
-_RUN: Final = declaration(RunProgram("", FindFile(""), ""))
+_INPUT = declaration(ReadInput(""))
+_RUN = declaration(RunProgram("", FindFile(""), ""))
 
 
 class ProgramClient(LocalClient):

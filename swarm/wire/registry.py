@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import StrEnum
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from attrs import fields_dict, frozen, has
 
@@ -19,7 +19,7 @@ from swarm.wire.mux.frames import ASK, OFFER, STREAM, TELL
 
 C = TypeVar("C", bound=type)
 
-NEEDS: Final = "@"
+NEEDS = "@"
 """Separates a tag from the version that its reader must have."""
 
 

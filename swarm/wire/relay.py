@@ -10,7 +10,7 @@ import socket
 from collections.abc import Awaitable
 from queue import SimpleQueue
 from threading import Thread
-from typing import Final, Protocol
+from typing import Protocol
 
 import trio
 
@@ -20,7 +20,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.local import LocalTransport
 from swarm.wire.websocket.net import open_net
 
-DIAL_S: Final = 10.0
+DIAL_S = 10.0
 """For each manager."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 import trio
 
@@ -23,12 +23,12 @@ from swarm.wire.connection import Connection
 from swarm.wire.mux.frames import ASK, STREAM, TELL
 from swarm.wire.registry import Lane, WireMessage
 
-LOOK_S: Final = 3.5
+LOOK_S = 3.5
 """Seconds between two looks of a reader who waits for the next item of a stream on the bulk lane. A ping goes out after the
 first at which nothing has arrived on the connection."""
-SILENT_LOOKS: Final = 3
+SILENT_LOOKS = 3
 """After so many in a row, the peer does not answer. It had 7 s, since its machine may have too much to do."""
-STALL_S: Final = 1.0
+STALL_S = 1.0
 """A look that came this much too late shows that this process stood still, and not the peer."""
 
 R = TypeVar("R")

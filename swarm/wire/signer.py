@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar
 from urllib.parse import urlsplit
 
 from swarm.ca import cfssl
@@ -21,9 +21,9 @@ T = TypeVar("T")
 Ask: TypeAlias = Callable[[str, bytes, bytes], Awaitable[bytes]]
 """Posts a document to a URL, whose server has a certificate signed by the given root. Raises `HttpsError`."""
 
-SIGNERS_MAX: Final = 3
+SIGNERS_MAX = 3
 """External CAs. They are asked one after the other, and a node that joins waits 15 s."""
-URL_LENGTH_MAX: Final = 1000
+URL_LENGTH_MAX = 1000
 
 
 def check_urls(urls: Sequence[str]) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import evolve, frozen
 
 from swarm.actors.agent.config import AgentConfig
@@ -17,7 +15,7 @@ from swarm.model.objects import Task
 from swarm.ports.storage.task_store import StoredTask
 from swarm.runtime import Actor, ErrorCode, Ref, Request, SwarmError, Turn, on
 
-ASK_S: Final = 10.0
+ASK_S = 10.0
 
 
 @frozen

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping
-from typing import Final
 
 import trio
 
@@ -20,11 +19,11 @@ from swarm.wire.messages.usage import RenewLease
 
 log = logging.getLogger("swarm.agent")
 
-START_S: Final = 8.0
+START_S = 8.0
 """Seconds that must be left of a lease when a task starts. A renewal brings twice as much."""
-ADMIT_S: Final = 5.0
+ADMIT_S = 5.0
 """Seconds that a start waits for an answer of the managers before its task says so."""
-RETRY_S: Final = 1.0
+RETRY_S = 1.0
 
 
 class LeaseKeeper:

@@ -9,7 +9,6 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import ip_address
 from math import isfinite
-from typing import Final
 from urllib.parse import quote, urlsplit
 
 import trio
@@ -32,11 +31,11 @@ from swarm.wire.messages.usage import ReportUsage, ToMeasure
 
 log = logging.getLogger("swarm.agent")
 
-ANSWER_S: Final = 2.0
+ANSWER_S = 2.0
 """Seconds that a command or page has for its number: less than `PERIOD_S`, so that answers do not pile up."""
-PAGE_BYTES_MAX: Final = 4096
-REPORT_S: Final = 5.0
-KEPT: Final = "/?%:@!$&'()*+,;=[]"
+PAGE_BYTES_MAX = 4096
+REPORT_S = 5.0
+KEPT = "/?%:@!$&'()*+,;=[]"
 """Characters of a page's address that are sent as they were typed."""
 
 

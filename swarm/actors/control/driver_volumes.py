@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Final
 
 from attrs import evolve
 
@@ -24,9 +23,9 @@ from swarm.plan.drivers.place import volume_text
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.volumes import VolumeView
 
-_DRIVER: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
-_SECRET_WORDS: Final = ("password", "secret", "token")
-HIDDEN: Final = "***"
+_DRIVER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
+_SECRET_WORDS = ("password", "secret", "token")
+HIDDEN = "***"
 
 
 def driver_volume_view(view: StoreView, volume: DriverVolume) -> VolumeView:

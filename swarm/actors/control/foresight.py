@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
@@ -22,9 +20,9 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.foresight import Foresee
 
-ADDED_MAX: Final = 1_000
+ADDED_MAX = 1_000
 """Machines that can be added in thought."""
-TASKS_MAX: Final = 10_000
+TASKS_MAX = 10_000
 """Tasks in one answer, about 1 MiB."""
 
 

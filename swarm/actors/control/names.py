@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from swarm.actors.control import views
 from swarm.model.labels import STACK_LABEL
@@ -28,7 +28,7 @@ def _files(kind: FileKind) -> Names:
     return lambda view: (file.name for file in view.files.all() if file.kind is kind)
 
 
-NAMES: Final[Mapping[str, Names]] = {
+NAMES: Mapping[str, Names] = {
     "service": lambda view: (service.spec.name for service in view.services()),
     "stack": _stacks,
     "node": lambda view: names_of(view.nodes()).values(),

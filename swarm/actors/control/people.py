@@ -6,7 +6,6 @@ A login token belongs to one person and lets in one machine. The managers keep a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from attrs import evolve
 
@@ -42,16 +41,16 @@ from swarm.wire.messages.people import (
 )
 from swarm.wire.signer import Ask, issue
 
-PEOPLE_MAX: Final = 1_000
+PEOPLE_MAX = 1_000
 """All of them are in the cluster object, which every login replaces."""
-STACKS_MAX: Final = 100
-CERTIFICATE_S: Final = 30 * 86400.0
+STACKS_MAX = 100
+CERTIFICATE_S = 30 * 86400.0
 """A machine that is used renews its certificate long before."""
-LOGIN_S_MIN: Final = 60.0
-LOGIN_S_MAX: Final = 30 * 86400.0
-TRIES: Final = 8
+LOGIN_S_MIN = 60.0
+LOGIN_S_MAX = 30 * 86400.0
+TRIES = 8
 """The cluster object may change between reading and writing it."""
-NO_TOKEN: Final = (
+NO_TOKEN = (
     "this login token is not valid: it was used, has expired, or was mistyped; an admin prints another one with "
     "`swarm user invite NAME`"
 )

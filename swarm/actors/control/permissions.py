@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 from attrs import evolve, frozen
 
@@ -54,7 +54,7 @@ Check: TypeAlias = Callable[[StoreView, Person, Any], None]
 """Raises DENIED for what does not belong to a deployer."""
 
 
-LOGGED_OUT: Final = (
+LOGGED_OUT = (
     "this login no longer counts, since an admin has ended it; "
     "`swarm user invite NAME` on a manager prints what logs in again"
 )
@@ -204,8 +204,8 @@ def _program(view: StoreView, person: Person, message: programs.RunProgram) -> N
 
 
 # --- the table ---------------------------------------------------------------------------------------------------------
-_READ: Final = Rule(Access.VIEWER)
-RULES: Final[dict[type, Rule]] = {
+_READ = Rule(Access.VIEWER)
+RULES: dict[type, Rule] = {
     WhoAmI: _READ,
     RenewLogin: _READ,
     ConnectDocker: _READ,
@@ -254,7 +254,7 @@ RULES: Final[dict[type, Rule]] = {
     secrets.UpdateFile: Rule(Access.DEPLOYER, _written_file),
     secrets.RemoveFiles: Rule(Access.DEPLOYER, _mine(lambda view, message: message.names)),
 }
-_ADMIN: Final = Rule(Access.ADMIN)
+_ADMIN = Rule(Access.ADMIN)
 
 
 def rule_for(message: type) -> Rule:

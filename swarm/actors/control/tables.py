@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final
 
 from swarm.model.addresses.mesh import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.networks import NETWORK_PLUGIN
@@ -28,8 +27,8 @@ from swarm.model.states import Availability, NodeState, PublishMode, Role
 from swarm.plan.nodes.offers import lacking
 from swarm.wire.messages.control import NodeView, ServiceView
 
-SERVICES_HEADER: Final = ("ID", "NAME", "MODE", "REPLICAS", "RUNS", "PORTS")
-NODES_HEADER: Final = ("ID", "HOSTNAME", "STATUS", "MANAGER", "TASKS", "RUNS")
+SERVICES_HEADER = ("ID", "NAME", "MODE", "REPLICAS", "RUNS", "PORTS")
+NODES_HEADER = ("ID", "HOSTNAME", "STATUS", "MANAGER", "TASKS", "RUNS")
 """Availability has no column: nearly all nodes are active, and the status shows it for the others."""
 
 

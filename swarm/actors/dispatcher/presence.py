@@ -7,7 +7,6 @@ lost nodes, and gathers the changes of their objects.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
 from swarm.actors.dispatcher.batch import Gathered, NodeWish
 from swarm.actors.dispatcher.sessions import Session, Sessions
@@ -26,9 +25,9 @@ from swarm.ports.entropy import Entropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import COPY_DETAIL
 
-TICK_S: Final = 0.25
+TICK_S = 0.25
 """Seconds between checks of deadlines, refused writes and slow readers."""
-STALL_S: Final = 1.0
+STALL_S = 1.0
 """A tick that is later than this means that this process was stalled, which must not be held against any node."""
 
 

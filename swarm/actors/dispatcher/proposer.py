@@ -6,8 +6,6 @@ tick.
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import frozen
 
 from swarm.actors.dispatcher.batch import Batch, Gathered
@@ -26,10 +24,10 @@ from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Ref
 
-PROPOSE_TIMEOUT_S: Final = 30.0
+PROPOSE_TIMEOUT_S = 30.0
 """A proposal that takes longer may take days, for example when a disk is full. Callers that wait for the next one are
 then refused."""
-ATTEMPTS: Final = 8
+ATTEMPTS = 8
 """The cluster object may change between reading and writing it. More changes than this in a row are not a
 coincidence."""
 

@@ -10,7 +10,7 @@ import base64
 import binascii
 import json
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 import trio
 
@@ -26,13 +26,13 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import FileContent
 from swarm.wire.mux.frames import cut
 
-ANSWER_S: Final = 8.0
+ANSWER_S = 8.0
 """Seconds that a driver has. The task's node waits for little longer, and asks again."""
-ANSWER_BYTES_MAX: Final = 2 * 1024 * 1024
+ANSWER_BYTES_MAX = 2 * 1024 * 1024
 """More than the longest secret in Base64."""
-ERROR_MAX: Final = 300
+ERROR_MAX = 300
 """Characters of a driver's error that people see."""
-_HEADERS: Final = (("Accept", "application/vnd.docker.plugins.v1.2+json"), ("Content-Type", "application/json"))
+_HEADERS = (("Accept", "application/vnd.docker.plugins.v1.2+json"), ("Content-Type", "application/json"))
 
 Dial = Callable[[str], Awaitable[trio.abc.Stream | None]]
 """Connects to the engine plugin of this name; None when none answers."""

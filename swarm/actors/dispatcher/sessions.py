@@ -7,7 +7,6 @@ reader has room. So a slow reader costs one message and a set of marks, however 
 from __future__ import annotations
 
 import logging
-from typing import Final
 
 from attrs import define, evolve, field, frozen
 
@@ -37,12 +36,12 @@ from swarm.wire.messages.usage import ToMeasure
 
 log = logging.getLogger(__name__)
 
-PUSHES_A_TURN: Final = 100
+PUSHES_A_TURN = 100
 """Sessions that get messages in one turn, so that it stays short."""
-TASKS_A_TURN: Final = 400
+TASKS_A_TURN = 400
 """After this many tasks, or lines of networks, the other sessions wait for the next turn. That takes about 4 ms."""
-LATE_SHARE: Final = 0.5
-GATHER_S_MAX: Final = 0.5
+LATE_SHARE = 0.5
+GATHER_S_MAX = 0.5
 """Longest time for which changes of networks gather."""
 
 

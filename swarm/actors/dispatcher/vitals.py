@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarm.actors.dispatcher.batch import Gathered
 from swarm.actors.dispatcher.sessions import Sessions
 from swarm.actors.store.messages import ReadBarrier
@@ -20,7 +18,7 @@ from swarm.runtime.local import LocalRef
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.usage import RenewLease, ReportUsage
 
-LOOK_S: Final = 1.0
+LOOK_S = 1.0
 """Seconds between two looks at the nodes that are away."""
 
 

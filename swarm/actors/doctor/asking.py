@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import trio
 
@@ -22,20 +22,20 @@ from swarm.wire.messages.doctor import ExamineNode, RelayExamination
 R = TypeVar("R")
 K = TypeVar("K")
 
-AT_ONCE: Final = 50
+AT_ONCE = 50
 """Nodes that are asked at the same time. A healthy one answers within a tenth of a second."""
-ANSWER_S_MAX: Final = NODE_S_MAX + 3.0
+ANSWER_S_MAX = NODE_S_MAX + 3.0
 """For the answer of a node, with its way."""
-RETURN_S: Final = 5.0
+RETURN_S = 5.0
 """For a node whose connection has just ended. It connects again within a second or two, if it can."""
-LOOK_S: Final = 1.0
+LOOK_S = 1.0
 """Between two tries."""
-UPGRADE: Final = f"swarm --version; {RESTART}"
-AWAY: Final = (
+UPGRADE = f"swarm --version; {RESTART}"
+AWAY = (
     "the machine, its daemon or its network is down. If it will not come back, remove it on a manager with "
     "`swarm node rm --force NAME`"
 )
-_NOT_THERE: Final = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
+_NOT_THERE = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 
 
 async def ask_all(asked: Iterable[K], ask: Callable[[K], Awaitable[None]]) -> None:

@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import Final
 
 import trio
 from attrs import frozen
@@ -44,10 +43,10 @@ from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn
 from swarm.wire.messages.doctor import Examination, ExamineCluster, RelayWays, TryWays
 
-WRITE_S_MAX: Final = 10.0
-WRITE_S_SLOW: Final = 1.0
+WRITE_S_MAX = 10.0
+WRITE_S_SLOW = 1.0
 """A change takes milliseconds."""
-SLICE: Final = 50
+SLICE = 50
 """Nodes or findings that are dealt with at a time, which takes a few milliseconds."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import trio
 
@@ -27,15 +27,15 @@ from swarm.wire.messages.drills import GetDrill, StandStill, StartDrill
 
 R = TypeVar("R")
 
-SECONDS_MIN: Final = 5.0
-SECONDS_MAX: Final = 600.0
-ASK_S: Final = 10.0
-LOOK_S: Final = 0.1
-DECIDE_S: Final = 30.0
+SECONDS_MIN = 5.0
+SECONDS_MAX = 600.0
+ASK_S = 10.0
+LOOK_S = 0.1
+DECIDE_S = 30.0
 """Longer than any election. A look that takes longer begins again, and the gap goes on."""
-BACK_S_MAX: Final = 120.0
+BACK_S_MAX = 120.0
 """How long the machine's return is waited for."""
-REPORTS_MAX: Final = 20
+REPORTS_MAX = 20
 
 
 class Drills(Actor):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import trio
 
@@ -50,21 +50,21 @@ from swarm.wire.messages.node import NodeStatusView
 R = TypeVar("R")
 T = TypeVar("T")
 
-ACTOR: Final = "examiner"
+ACTOR = "examiner"
 """Its name on the wire."""
-MACHINE_S_MAX: Final = 5.0
+MACHINE_S_MAX = 5.0
 """A disk that takes longer does not work."""
-NODE_S_MAX: Final = 12.0
+NODE_S_MAX = 12.0
 """For all measurements of a node."""
-SIZES: Final = (64, 576, 1000, 1200, 1280, MESH_MTU)
+SIZES = (64, 576, 1000, 1200, 1280, MESH_MTU)
 """Packets that are tried, in bytes. Published ports use the largest one."""
-VXLAN_HEADERS: Final = 50
+VXLAN_HEADERS = 50
 """What a container's packet has more inside a tunnel, in bytes."""
-AT_ONCE: Final = 100
+AT_ONCE = 100
 """Connections and questions under way."""
-LOCKED_S_MAX: Final = 40.0
+LOCKED_S_MAX = 40.0
 """A locked manager says so every `NOTICE_S` (`actors/node/notice.py`). One that is silent for longer is off."""
-LOCKED_MAX: Final = 100
+LOCKED_MAX = 100
 """More than there are managers. Strangers can send such messages too."""
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Final
 
 import trio
 from attrs import frozen
@@ -40,10 +39,10 @@ from swarm.plan.networks.directory import address_of
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.doctor import RelayServices, TryServices
 
-SLICE: Final = 200
+SLICE = 200
 """Services that are looked at between two pauses."""
-IMAGES_MAX: Final = 5
-SETTLED_S: Final = 3.0
+IMAGES_MAX = 5
+SETTLED_S = 3.0
 """How long a task has run when its service counts. All nodes know its place by then."""
 
 

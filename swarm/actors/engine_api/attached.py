@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 from urllib.parse import quote
 
 import trio
@@ -20,11 +20,11 @@ from swarm.actors.engine_api.engine import EngineBackend
 from swarm.docker_api.bridges import Bridge, Bridges, container_of_cluster
 from swarm.http.messages import Answer, Handler, HttpRequest, Refusal, Response
 
-OF_ENGINE: Final = frozenset({"", "default", "bridge", "host", "none"})
+OF_ENGINE = frozenset({"", "default", "bridge", "host", "none"})
 """Networks that every engine has."""
-CONNECTED_S: Final = 10.0
+CONNECTED_S = 10.0
 """Seconds to wait for this node to be on an attachable network. Programs create one and use it at once."""
-LOOK_S: Final = 0.1
+LOOK_S = 0.1
 
 
 class Attached:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any
 from urllib.parse import urlencode
 
 import trio
@@ -18,11 +18,11 @@ from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, L
 from swarm.http.messages import Answer, Handler, HttpRequest, Response, json_response
 from swarm.model.addresses.networks import BRIDGE_PREFIX
 
-LEADER_S: Final = 1.0
+LEADER_S = 1.0
 """Seconds to wait for the cluster. `docker ps` is of use while it has no leader, too."""
-_MARK: Final = f'"{BRIDGE_PREFIX}'.encode()
+_MARK = f'"{BRIDGE_PREFIX}'.encode()
 """An answer without this text names no bridge."""
-_OURS: Final = urlencode({"filters": json.dumps({"label": [LABEL_NETWORK_NUMBER]})})
+_OURS = urlencode({"filters": json.dumps({"label": [LABEL_NETWORK_NUMBER]})})
 
 
 class BridgeFinder:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from collections import OrderedDict
 from functools import partial
-from typing import Final
 from urllib.parse import quote, unquote
 
 from attrs import define, evolve, field
@@ -28,13 +27,13 @@ from swarm.plan.programs import runs
 from swarm.plan.slices import Slices
 from swarm.runtime.errors import SwarmError
 
-READS: Final = frozenset({"json", "top", "logs", "stats", "changes", "archive", "exec"})
+READS = frozenset({"json", "top", "logs", "stats", "changes", "archive", "exec"})
 """What clients may do with a container elsewhere: everything that does not decide about its life, which is the cluster's."""
-ID_MIN: Final = 12
+ID_MIN = 12
 """Characters of a container's id that name it beyond doubt."""
-PROGRAMS_MAX: Final = 1000
+PROGRAMS_MAX = 1000
 """Programs whose node is remembered, the latest ones. A client starts one right after it was made."""
-TASKS_PER_SLICE: Final = 1000
+TASKS_PER_SLICE = 1000
 
 
 @define(eq=False)

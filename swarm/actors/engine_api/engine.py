@@ -11,7 +11,7 @@ import json
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 import trio
 from attrs import evolve, field, frozen
@@ -31,13 +31,13 @@ from swarm.http.messages import (
     header,
 )
 
-CHUNK_BYTES: Final = 64 * 1024
-ASK_TIMEOUT_S: Final = 10.0
-NO_ENGINE: Final = Refusal(404, "not supported: no Docker Engine answers on this node")
+CHUNK_BYTES = 64 * 1024
+ASK_TIMEOUT_S = 10.0
+NO_ENGINE = Refusal(404, "not supported: no Docker Engine answers on this node")
 """`docker inspect` tries other kinds of objects only after a 404, or a message with these first two words."""
-LOST: Final = Refusal(503, "the Docker Engine of this node ended the connection")
+LOST = Refusal(503, "the Docker Engine of this node ended the connection")
 
-HOP_HEADERS: Final = ("connection", "content-length", "date", "transfer-encoding")
+HOP_HEADERS = ("connection", "content-length", "date", "transfer-encoding")
 """Headers that belong to one connection. The server sets its own."""
 
 Dial: TypeAlias = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]

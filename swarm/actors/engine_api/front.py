@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, partial
-from typing import Final
 
 import trio
 
@@ -21,7 +20,7 @@ from swarm.http.routes import NOT_FOUND, Found, Route, Routes
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import SwarmError
 
-CLUSTER_PATHS: Final = frozenset({"swarm", "nodes", "services", "tasks", "secrets", "configs"})
+CLUSTER_PATHS = frozenset({"swarm", "nodes", "services", "tasks", "secrets", "configs"})
 """First parts of the paths that are never sent to the engine."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import swarm
 from swarm.actors.engine_api.engine import EngineBackend
@@ -11,11 +11,11 @@ from swarm.actors.engine_api.versions import HIGHEST, LOWEST, Version, read_vers
 from swarm.http.messages import Answer, Headers, HttpRequest, Refusal, json_response, text_response
 from swarm.ports.system.machine import architecture
 
-PRODUCT: Final = f"28.0.0+swarm{swarm.__version__}"
+PRODUCT = f"28.0.0+swarm{swarm.__version__}"
 """The version that is reported without an engine. Programs compare it with Docker's, so it must not begin with 0."""
-MACHINES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
+MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
 """Go's names of architectures."""
-PING_HEADERS: Final = (("Cache-Control", "no-cache, no-store, must-revalidate"), ("Pragma", "no-cache"))
+PING_HEADERS = (("Cache-Control", "no-cache, no-store, must-revalidate"), ("Pragma", "no-cache"))
 
 
 class Greetings:

@@ -10,7 +10,7 @@ import json
 import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import Any, Final
+from typing import Any
 from urllib.parse import quote, unquote, urlencode
 
 import trio
@@ -29,16 +29,16 @@ from swarm.runtime.errors import SwarmError
 
 log = logging.getLogger(__name__)
 
-ABSENT: Final = (404, 503)
+ABSENT = (404, 503)
 """If the cluster answers with one of these, the engine is asked: there is no such object, or this node is not a
 manager."""
-EVENTS_RETRY_S: Final = 1.0
+EVENTS_RETRY_S = 1.0
 """Seconds between two attempts to follow the cluster's events, on a machine that is not a manager."""
-SHOWN_OTHERWISE: Final = ("id", "name", "driver", "scope")
+SHOWN_OTHERWISE = ("id", "name", "driver", "scope")
 """What a worker shows of the cluster's networks in another way than its engine."""
-EVENTS_AHEAD: Final = 16
+EVENTS_AHEAD = 16
 """Events that are buffered for a slow client. After that, their sources wait."""
-BRIDGES_IN_DANGER: Final = Refusal(
+BRIDGES_IN_DANGER = Refusal(
     400,
     "label!: this filter would also remove the bridges of the cluster's networks; prune without it, or remove networks "
     "by name",

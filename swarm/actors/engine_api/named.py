@@ -7,7 +7,6 @@ rm db` removes the engine's network `db`, even if the id of one of the cluster's
 from __future__ import annotations
 
 import json
-from typing import Final
 from urllib.parse import quote, unquote
 
 from attrs import evolve, frozen
@@ -16,7 +15,7 @@ from swarm.actors.engine_api.engine import EngineBackend, Got
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NUMBER
 from swarm.http.messages import Answer, Handler, HttpRequest, Refusal, Response
 
-OF_ENGINE: Final = Refusal(404, "this network is the engine's")
+OF_ENGINE = Refusal(404, "this network is the engine's")
 
 
 @frozen

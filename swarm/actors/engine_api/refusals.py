@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
 
 from swarm.http.messages import Refusal
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-OUT_OF_SEQUENCE: Final = "update out of sequence"
-STATUSES: Final = {
+OUT_OF_SEQUENCE = "update out of sequence"
+STATUSES = {
     ErrorCode.INVALID: 400,
     ErrorCode.PRECONDITION: 400,
     ErrorCode.DENIED: 403,
@@ -27,7 +26,7 @@ STATUSES: Final = {
     ErrorCode.MAILBOX_FULL: 503,
 }
 """Every other error is 500."""
-NO_SWARM: Final = Refusal(503, "This node is not part of a swarm")
+NO_SWARM = Refusal(503, "This node is not part of a swarm")
 """For a node that is to leave its cluster and has none."""
 
 

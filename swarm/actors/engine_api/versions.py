@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from swarm.http.messages import Refusal
 
 Version: TypeAlias = tuple[int, int]
 
-LOWEST: Final[Version] = (1, 24)
-HIGHEST: Final[Version] = (1, 47)
+LOWEST: Version = (1, 24)
+HIGHEST: Version = (1, 47)
 
 
 def version_text(version: Version) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any, Final
+from typing import Any
 
 from attrs import evolve
 
@@ -11,7 +11,7 @@ from swarm.actors.engine_api.engine import NO_ENGINE, EngineBackend, Got
 from swarm.docker_api.volumes import SPEC
 from swarm.http.messages import Answer, Handler, HttpRequest, ReadBody, Refusal, Response, json_response
 
-ABSENT: Final = (404, 503)
+ABSENT = (404, 503)
 """If the cluster answers with one of these, the engine is asked: it has no such volume, or this node is not a manager."""
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import trio
 from attrs import evolve
@@ -49,15 +49,15 @@ from swarm.wire.messages.programs import (
 
 E = TypeVar("E", bound=Exception)
 
-log: Final = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
-ASK_S: Final = 10.0
-NEWEST_S: Final = 2.0
+ASK_S = 10.0
+NEWEST_S = 2.0
 """Seconds to learn the newest state. Without a leader, this manager's own has to do: that is when programs are needed most."""
-NOTE_S: Final = 20.0
-WINDOW: Final = 16
+NOTE_S = 20.0
+WINDOW = 16
 """Parts of up to 64 KiB that a stream is ahead of its reader."""
-_NOT_THERE: Final = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
+_NOT_THERE = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 
 
 class Exec(Actor):

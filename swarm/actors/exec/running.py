@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
 
 import trio
 from attrs import define
@@ -16,7 +15,7 @@ from swarm.runtime.ref import Inlet, Sink
 from swarm.runtime.scope import to_the_end
 from swarm.wire.messages.programs import EngineConnection, FindFile, ProgramInput, ProgramOutput, Wanted
 
-PART_BYTES: Final = 64 * 1024
+PART_BYTES = 64 * 1024
 Dial = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack, suppress
-from typing import Final
 
 import trio
 from attrs import define, field
@@ -15,8 +14,8 @@ from swarm.runtime.errors import SwarmError
 from swarm.runtime.stream import StreamBuffer
 from swarm.wire.messages.programs import EngineConnection, ProgramInput, ProgramOutput, RunThere
 
-PART_BYTES: Final = 64 * 1024
-WINDOW: Final = 16
+PART_BYTES = 64 * 1024
+WINDOW = 16
 
 
 @define(eq=False)

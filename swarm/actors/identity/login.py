@@ -6,8 +6,6 @@ never leaves.
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarm.actors.identity.join import Progress, ask_trusted, fetch_root
 from swarm.actors.identity.startup import AnonymousDialler
 from swarm.ca.certificates import (
@@ -33,7 +31,7 @@ from swarm.wire.messages.people import LogIn, PersonCertificate, RenewLogin
 from swarm.wire.routing.links import open_links
 from swarm.wire.websocket.net import open_net
 
-RENEWAL_S: Final = 10.0
+RENEWAL_S = 10.0
 """Seconds that a command waits for a new certificate. It goes on with the old one, which is valid for days."""
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final
 
 from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeContext
@@ -18,7 +17,7 @@ from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, OfferProgress, ResolveImage
 
-ACTOR: Final = "carrier"
+ACTOR = "carrier"
 """Its name on the wire."""
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import subprocess
 from contextlib import suppress
-from typing import Final
 
 import trio
 from attrs import define, evolve, field
@@ -50,17 +49,17 @@ from swarm.wire.messages.secrets import UpdateFile
 
 log = logging.getLogger(__name__)
 
-LOOK_S: Final = 20.0
+LOOK_S = 20.0
 """Between two looks for missing copies, and between two signs of life on the streams of orders."""
-MAKING_S: Final = 600.0
+MAKING_S = 600.0
 """A copy that has not arrived after this time is ordered again, perhaps on another node."""
-TROUBLES_MAX: Final = 1_000
-REPORT_S: Final = 15.0
+TROUBLES_MAX = 1_000
+REPORT_S = 15.0
 """For a node to say what nobody uses there. Its process may have to start for that."""
 
 
-LOGIN_COMMAND_S: Final = 60.0
-PASSWORD_BYTES_MAX: Final = 64 * 1024
+LOGIN_COMMAND_S = 60.0
+PASSWORD_BYTES_MAX = 64 * 1024
 
 
 class Images(OperatorsActor):

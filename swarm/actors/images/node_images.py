@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import trio
 from attrs import evolve
@@ -42,22 +42,22 @@ from swarm.wire.messages.images import (
 
 log = logging.getLogger(__name__)
 
-CLEAN_S: Final = 600.0
-CLEAN_CALM_S: Final = 6 * 3600.0
+CLEAN_S = 600.0
+CLEAN_CALM_S = 6 * 3600.0
 """Between two clean-ups while the disk has room. Each wakes the process."""
-UNUSED_S: Final = 7 * 86_400.0
+UNUSED_S = 7 * 86_400.0
 """An image is deleted when no revision has needed it for so long; at once when the disk is full."""
-ORDERS_MAX: Final = 64
-LOOK_S: Final = 20.0
+ORDERS_MAX = 64
+LOOK_S = 20.0
 """Between two looks at what the engine still has."""
-RESTART_S: Final = 2.0
-START_S: Final = 30.0
+RESTART_S = 2.0
+START_S = 30.0
 """For the process to start on a busy machine."""
-ASK_S: Final = 10.0
-KNOWN_S: Final = 30.0
+ASK_S = 10.0
+KNOWN_S = 30.0
 """For the managers to learn of a new image."""
-KNOWN_LOOK_S: Final = 0.1
-CODES: Final = {
+KNOWN_LOOK_S = 0.1
+CODES = {
     "missing": ErrorCode.NOT_FOUND,
     "refused": ErrorCode.PRECONDITION,
 }

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 import trio
 
@@ -31,12 +31,12 @@ from swarm.wire.messages.volume_moves import (
 
 log = logging.getLogger(__name__)
 
-WINDOW: Final = 16
-ASK_S: Final = 10.0
-AGAIN_S: Final = 1.0
+WINDOW = 16
+ASK_S = 10.0
+AGAIN_S = 1.0
 """First pause after a copy that failed. It doubles each time."""
-AGAIN_S_MAX: Final = 30.0
-STILL_USED_S: Final = 0.1
+AGAIN_S_MAX = 30.0
+STILL_USED_S = 0.1
 """Pause while a container on the other node still ends."""
 
 

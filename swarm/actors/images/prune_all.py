@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final
+from typing import Any
 
 from swarm.actors.agent.finder import Managers
 from swarm.plan.images.needs import reference_of
@@ -13,7 +13,7 @@ from swarm.wire.messages.images import FindNeededImages, ImageOrder, Prunable, R
 
 log = logging.getLogger(__name__)
 
-ASK_S: Final = 10.0
+ASK_S = 10.0
 
 Ask = Callable[..., Awaitable[dict[str, Any]]]
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from typing import Final
 
 from attrs import frozen
 
@@ -19,7 +18,7 @@ from swarm.runtime.message import Message, Request
 from swarm.runtime.turn import Turn
 from swarm.wire.routing.links import Links
 
-PENDING_MAX: Final = 256
+PENDING_MAX = 256
 """Most connections that have not said Hello. More wait in the operating system's queue, at most a second behind silent
 ones."""
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 import trio
 
@@ -29,9 +28,9 @@ from swarm.runtime.turn import Turn
 
 log = logging.getLogger(__name__)
 
-WATCHED: Final = WatchStore(frozenset({Kind.CLUSTER}))
-WATCH_WINDOW: Final = 64
-RETRY_S: Final = 5.0
+WATCHED = WatchStore(frozenset({Kind.CLUSTER}))
+WATCH_WINDOW = 64
+RETRY_S = 5.0
 """Seconds between attempts on a disk that refuses."""
 
 

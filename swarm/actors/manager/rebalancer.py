@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from typing import Final
 
 import trio
 
@@ -29,9 +28,9 @@ from swarm.wire.messages.rebalance import BeginMove, CallOffMove, PlanMoves
 
 log = logging.getLogger(__name__)
 
-LOOK_S: Final = 30.0
+LOOK_S = 30.0
 """Seconds between two looks for a move that nobody has asked for."""
-ASK_TIMEOUT_S: Final = 20.0
+ASK_TIMEOUT_S = 20.0
 
 
 class Rebalancer(OperatorsActor):

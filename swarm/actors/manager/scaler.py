@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import logging
-from typing import Final
 
 import trio
 
@@ -27,11 +26,11 @@ from swarm.wire.messages.usage import GetUsage
 
 log = logging.getLogger(__name__)
 
-ASK_TIMEOUT_S: Final = 20.0
-FIRST_FIGURES_S: Final = 0.7
+ASK_TIMEOUT_S = 20.0
+FIRST_FIGURES_S = 0.7
 """Seconds that somebody who looks at services for the first time waits for figures. Nodes need a quarter of a second to hear of
 it, and some milliseconds to measure."""
-SERVICES_MAX: Final = 1_000
+SERVICES_MAX = 1_000
 """Services in one request."""
 
 

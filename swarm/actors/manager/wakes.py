@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from heapq import heappop, heappush
-from typing import Final
 
 from swarm.model.ids import Instant
 
-CLOCK_STEP_S: Final = 1.0
+CLOCK_STEP_S = 1.0
 """The wall clock counts as set back if it has lost more than this against the monotonic clock."""
-HEAP_SLACK: Final = 64
+HEAP_SLACK = 64
 """Void heap entries beyond the number of valid ones before the heap is rebuilt."""
 
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address, ip_network
-from typing import Final, Protocol
+from typing import Protocol
 
 from swarm.actors.networks.dns import (
     TCP_BYTES_MAX,
@@ -40,15 +40,15 @@ from swarm.model.ids import is_id
 from swarm.plan.networks.names import TASKS_PREFIX, Found, addresses_for
 from swarm.ports.network.dns_net import Asked
 
-REVERSE_SUFFIX: Final = ".in-addr.arpa"
-REVERSE_SUFFIX_IPV6: Final = ".ip6.arpa"
-OUTSIDE_S: Final = 3.5
+REVERSE_SUFFIX = ".in-addr.arpa"
+REVERSE_SUFFIX_IPV6 = ".ip6.arpa"
+OUTSIDE_S = 3.5
 """Seconds for all of the machine's resolvers together. C libraries wait 5 s, and should be told that there is no
 answer."""
-BRIEFLY_S: Final = 0.5
+BRIEFLY_S = 0.5
 """Long enough for a resolver that works, and has nothing to ask on other continents."""
-_SHORT_ID: Final = re.compile(r"[0-9a-f]{12}\Z")
-_WORD_DIGITS: Final = 4
+_SHORT_ID = re.compile(r"[0-9a-f]{12}\Z")
+_WORD_DIGITS = 4
 """Hexadecimal digits between two colons of an IPv6 address."""
 
 

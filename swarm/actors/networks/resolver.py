@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from ipaddress import IPv4Network
-from typing import Final
 
 import trio
 from attrs import evolve
@@ -36,20 +35,20 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.network.dns_net import Asked, CannotListen, DnsNet
 from swarm.runtime.backoff import growing_pause_s
 
-LISTEN_AGAIN_S: Final = 0.1
+LISTEN_AGAIN_S = 0.1
 """First pause before trying a gateway address again that does not exist yet, or that the previous job still uses."""
-LISTEN_AGAIN_S_MAX: Final = 5.0
-TOLD_AFTER: Final = 8
+LISTEN_AGAIN_S_MAX = 5.0
+TOLD_AFTER = 8
 """Failures to listen, about ten seconds, before one is logged: a bridge that is being created again is not worth a
 message."""
-OUTSIDE_MAX: Final = 128
+OUTSIDE_MAX = 128
 """Questions that may wait for the resolvers at once, each with a socket. More fail at once."""
-OUTSIDE_OF_ONE_MAX: Final = OUTSIDE_MAX // 4
+OUTSIDE_OF_ONE_MAX = OUTSIDE_MAX // 4
 """The same for one container. Otherwise, while the resolvers are silent, a busy container would use up all of them."""
-FIRST_MAX: Final = 1_000_000
+FIRST_MAX = 1_000_000
 """Upper limit of the number that chooses the first address. It is large against any number of tasks, so that none is
 preferred."""
-UNKNOWN: Final = Asker(frozenset())
+UNKNOWN = Asker(frozenset())
 """A container about which nothing is known: the machine's own settings apply to it."""
 
 log = logging.getLogger("swarm.agent")

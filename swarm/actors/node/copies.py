@@ -20,7 +20,6 @@ import threading
 import traceback
 import warnings
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
 
 import trio
 from attrs import field, frozen
@@ -32,16 +31,16 @@ from swarm.ports.system.newer_calls import pidfd_open
 from swarm.ports.system.processes import reap
 from swarm.wire.local import LastingListener, listen_local
 
-REQUEST_BYTES_MAX: Final = 4 * 1024 * 1024
+REQUEST_BYTES_MAX = 4 * 1024 * 1024
 """Twice what Linux takes as arguments and environment by default."""
-RECEIVE_BYTES: Final = 256 * 1024
-RECEIVE_S: Final = 5.0
-RETRY_S: Final = 1.0
-LENGTH_BYTES: Final = 4
-PAGES_MAX: Final = 256 * 1024 * 1024 // os.sysconf("SC_PAGE_SIZE")
+RECEIVE_BYTES = 256 * 1024
+RECEIVE_S = 5.0
+RETRY_S = 1.0
+LENGTH_BYTES = 4
+PAGES_MAX = 256 * 1024 * 1024 // os.sysconf("SC_PAGE_SIZE")
 """Resident pages of a daemon that still makes copies. While a copy waits, what the daemon changes is in memory twice; forking
 takes 1 ms for each 30 MB."""
-STARTED: Final = wall_seconds()
+STARTED = wall_seconds()
 
 log = logging.getLogger(__name__)
 

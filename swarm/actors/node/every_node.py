@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from attrs import define, field, frozen
 
@@ -54,9 +54,9 @@ from swarm.runtime.supervise import Restart
 
 log = logging.getLogger(__name__)
 
-LIFE_BYTES: Final = 8
+LIFE_BYTES = 8
 """Size of the random ID that lets managers tell this daemon from one started on a copy of its state."""
-REFUSED_MAX: Final = 100
+REFUSED_MAX = 100
 """Ports of other programs that are reported, since a description has a limited size."""
 
 
@@ -170,7 +170,7 @@ async def _carrier(parts: NodeParts) -> Make | None:
     return find_carrier(parts.node, parts.managers, parts.executors.usable.values(), parts.describe)
 
 
-ACTORS: Final = (
+ACTORS = (
     # All others send it their news.
     NodeEntry("node", plain(lambda parts: parts.front), on_wire=True, restart=Restart.NEVER),
     # From here on, `swarm status` says what the node waits for.

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Final
 
 from swarm.actors.accepting import AcceptingActor
 from swarm.ca.identity import PeerRole
 from swarm.wire.local import LocalListener, open_socket
 from swarm.wire.routing.links import Links
 
-PENDING_MAX: Final = 64
+PENDING_MAX = 64
 """Most connections that have not said Hello."""
 
 

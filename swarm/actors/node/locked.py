@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 from contextlib import AbstractAsyncContextManager
-from typing import Final
 
 import trio
 from attrs import evolve
@@ -41,16 +40,16 @@ from swarm.wire.registry import by_tag
 
 log = logging.getLogger(__name__)
 
-STATE: Final = "locked: waiting for the unlock key"
-HINT: Final = "swarm unlock asks for the key; swarm unlock-key shows it on a manager that is not locked"
-LOCKED: Final = SwarmError(
+STATE = "locked: waiting for the unlock key"
+HINT = "swarm unlock asks for the key; swarm unlock-key shows it on a manager that is not locked"
+LOCKED = SwarmError(
     ErrorCode.PRECONDITION, "this manager is locked: it waits for the unlock key", {"hint": HINT, "locked": "yes"}
 )
-TO_DOCKER: Final = Refusal(
+TO_DOCKER = Refusal(
     503,
     'Swarm is encrypted and needs to be unlocked before it can be used. Please use "docker swarm unlock" to unlock it.',
 )
-WRONG_KEY: Final = SwarmError(
+WRONG_KEY = SwarmError(
     ErrorCode.DENIED,
     "this is not the key of this manager",
     {

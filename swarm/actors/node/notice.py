@@ -7,7 +7,6 @@ dials without one. It trusts the cluster's roots, which are public, sends nothin
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final
 
 import trio
 
@@ -22,10 +21,10 @@ from swarm.wire.calls import Incoming
 from swarm.wire.messages.doctor import WaitsForKey
 from swarm.wire.routing.links import open_links
 
-NOTICE_S: Final = 15.0
+NOTICE_S = 15.0
 """Seconds between two notices."""
-TELL_S_MAX: Final = 10.0
-_SERVES_NOTHING: Final = SwarmError(ErrorCode.PRECONDITION, "this manager is locked")
+TELL_S_MAX = 10.0
+_SERVES_NOTHING = SwarmError(ErrorCode.PRECONDITION, "this manager is locked")
 
 
 class _Refuses:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any
 
 import trio
 
@@ -26,8 +26,8 @@ from swarm.wire.messages.node import GetNodeStatus, NodeStatusView, StopNode
 from swarm.wire.registry import by_tag
 from swarm.wire.routing.links import open_links
 
-STATE: Final = "in no cluster: waiting for `docker swarm init` or `docker swarm join`"
-REFUSED: Final = SwarmError(
+STATE = "in no cluster: waiting for `docker swarm init` or `docker swarm join`"
+REFUSED = SwarmError(
     ErrorCode.PRECONDITION,
     "this machine is in no cluster: found one with `docker swarm init`, or join one with `docker swarm join`",
 )

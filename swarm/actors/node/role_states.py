@@ -17,7 +17,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Final
 
 import trio
 from attrs import evolve
@@ -35,13 +34,13 @@ from swarm.runtime.scope import Scope
 
 log = logging.getLogger(__name__)
 
-LISTEN_RETRY_S: Final = 2.0
+LISTEN_RETRY_S = 2.0
 """Seconds between attempts to listen, on a node that was promoted."""
-WRITE_RETRY_S: Final = 1.0
+WRITE_RETRY_S = 1.0
 """Seconds between attempts to write to a full disk what must be stored."""
-UNDEMOTED_S: Final = 3.0
+UNDEMOTED_S = 3.0
 """Seconds after Raft has removed this member. If the node was demoted, the news has arrived by then."""
-LOG_LEFT: Final = (
+LOG_LEFT = (
     "this node has a manager's log but a worker's certificate, and keeps the log until a manager says that it is a worker. If "
     "pki/node.pem is an old copy, bring the newest one back"
 )

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import trio
 from attrs import define, evolve, field
@@ -32,18 +32,18 @@ from swarm.wire.messages.node import NodeStatusView
 
 log = logging.getLogger(__name__)
 
-OUTSIDE: Final = Refusal(
+OUTSIDE = Refusal(
     503,
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm and '
     "try again.",
 )
-LATE: Final = Refusal(
+LATE = Refusal(
     503,
     "Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the "
     '"docker info" command to see the current swarm status of your node.',
 )
-BUSY: Final = Refusal(503, "another client is founding or joining a cluster here")
-LEFT: Final = Refusal(503, "this machine has left the cluster again before it was ready")
+BUSY = Refusal(503, "another client is founding or joining a cluster here")
+LEFT = Refusal(503, "this machine has left the cluster again before it was ready")
 
 
 @define

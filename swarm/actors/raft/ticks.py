@@ -11,13 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Final
 
 import trio
 
 from swarm.raft.core import Raft
 
-EARLY: Final = 1e-3
+EARLY = 1e-3
 """Fraction of a tick. A sleep that ends this much early counts as having reached the tick."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, Protocol
+from typing import Protocol
 
 import trio
 from attrs import evolve, frozen
@@ -17,7 +17,7 @@ from swarm.plan.networks.names import NetworkPeer
 from swarm.plan.networks.tunnels import OwnKey
 from swarm.runtime import Message, Request
 
-SETTLE_S_MAX: Final = 10.0
+SETTLE_S_MAX = 10.0
 """Longest wait for the state of the tunnels. After that, packets are sent unencrypted where that is allowed."""
 
 

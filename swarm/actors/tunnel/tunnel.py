@@ -12,7 +12,6 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final
 
 import trio
 from attrs import evolve, frozen
@@ -41,15 +40,15 @@ from swarm.runtime.reconciler import Operation, Reconciler, Retry
 
 log = logging.getLogger("swarm.tunnel")
 
-TRY_S: Final = 0.2
+TRY_S = 0.2
 """Seconds between looks while new keys are being tried."""
-TRIED_S: Final = 10.0
+TRIED_S = 10.0
 """Seconds after which a key without an answer is tried less often: its node is down, or a firewall blocks it."""
-LOOK_S: Final = 5.0
+LOOK_S = 5.0
 """Seconds between looks otherwise. They restore devices that were removed."""
-REPLACING_S: Final = 1.0
+REPLACING_S = 1.0
 """The same while some node has two keys."""
-ANEW_S: Final = 60.0
+ANEW_S = 60.0
 """Seconds after which host names are resolved, and routes and rules are set again."""
 
 

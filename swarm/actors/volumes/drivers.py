@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from typing import Final
 
 from attrs import evolve
 
@@ -33,10 +32,10 @@ from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import drivers as api
 
-WATCH_WINDOW: Final = 256
-START_S: Final = 10.0
+WATCH_WINDOW = 256
+START_S = 10.0
 """Seconds within which a node may begin a call."""
-GONE_S: Final = 1.1 * (START_S + CALL_S) + 5.0
+GONE_S = 1.1 * (START_S + CALL_S) + 5.0
 """Seconds after which no call goes on. Clocks of machines may run apart by a tenth."""
 
 

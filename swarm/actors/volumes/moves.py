@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from attrs import evolve
 
@@ -30,8 +30,8 @@ from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.addresses import join_address
 from swarm.wire.messages import volume_moves as api
 
-WATCH_WINDOW: Final = 256
-SIGN_S: Final = 20.0
+WATCH_WINDOW = 256
+SIGN_S = 20.0
 """Between two signs of life, by which nodes know that they follow the leader: see `Managers.follow_leader`."""
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import islice
-from typing import Final
 
 import swarm
 from swarm.actors.meters import Histogram, Meters
@@ -34,11 +33,11 @@ from swarm.plan.usage import Usages
 from swarm.ports.system.usage import Usage
 from swarm.wire.messages.node import NodeStatusView
 
-SERVICES_MAX: Final = 1_000
+SERVICES_MAX = 1_000
 """Services with samples of their own. The others are added up as `OTHERS`, which cannot be a service's name."""
-OTHERS: Final = "(others)"
-SECONDS: Final = "seconds"
-BYTES: Final = "bytes"
+OTHERS = "(others)"
+SECONDS = "seconds"
+BYTES = "bytes"
 
 
 JOBS_MAX = 1_000

@@ -10,14 +10,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final
 
 from swarm.http.messages import HttpRequest, Refusal
 
-LOCALHOST: Final = "localhost"
-OWN_SITE: Final = ("", "none", "same-origin")
+LOCALHOST = "localhost"
+OWN_SITE = ("", "none", "same-origin")
 """Values of `Sec-Fetch-Site` for requests of programs, of a person who typed the address, and of this node's pages."""
-FOREIGN_PAGE: Final = Refusal(403, "this request comes from a page of another site")
+FOREIGN_PAGE = Refusal(403, "this request comes from a page of another site")
 
 
 def refusal_of_stranger(request: HttpRequest, names: Collection[str]) -> Refusal | None:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final
 
 from swarm.ca.identity import PeerRole
 from swarm.http.messages import Answer, HttpRequest, text_response
 from swarm.http.routes import Route
 from swarm.wire.messages.node import NodeStatusView
 
-READY: Final = "ready"
-NO_LEADER: Final = "no leader is known: too few managers reach each other, or an election is under way"
+READY = "ready"
+NO_LEADER = "no leader is known: too few managers reach each other, or an election is under way"
 
 
 class Health:

@@ -11,7 +11,6 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from importlib.resources import files
-from typing import Final
 
 import trio
 from attrs import frozen
@@ -35,20 +34,20 @@ from swarm.wire.messages.node import NodeStatusView
 
 log = logging.getLogger(__name__)
 
-IDLE_S: Final = 600.0
+IDLE_S = 600.0
 """More than the longest usual time between two scrapes."""
-TICK_S: Final = 0.1
+TICK_S = 0.1
 """Seconds between looks at the event loop's delay."""
-WINDOW: Final = 1024
+WINDOW = 1024
 """Committed batches that may wait while the tasks are counted for the first time."""
-RETRY_S: Final = 1.0
-TALLY_S: Final = 5.0
+RETRY_S = 1.0
+TALLY_S = 5.0
 """Seconds that a request waits for the first count."""
-TIMEOUT_S: Final = 9.0
+TIMEOUT_S = 9.0
 """Prometheus gives up after 10 s."""
-FILES: Final = {"alerts.yml": "application/yaml", "dashboard.json": JSON_TYPE}
+FILES = {"alerts.yml": "application/yaml", "dashboard.json": JSON_TYPE}
 """Rules for Prometheus and a dashboard for Grafana, which belong to this version's metrics."""
-TASK_ACTORS: Final = "/task/"
+TASK_ACTORS = "/task/"
 """In the paths of actors that supervise one task each."""
 
 

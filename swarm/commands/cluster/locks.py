@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from getpass import getpass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from swarm.commands import output
 from swarm.commands.context import ASK_TIMEOUT_S, fail, is_unreachable, read_secret, stop, usage
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from swarm.commands.context import Context
     from swarm.wire.messages.locks import UnlockKeyView
 
-READY: Final = "ready"
-READY_S: Final = 15.0
+READY = "ready"
+READY_S = 15.0
 """Seconds that `swarm unlock` waits for the manager. Without a majority it could wait for ever."""
-LOOK_S: Final = 0.2
+LOOK_S = 0.2
 KEEP_THE_KEY = (
     "managers are locked: each waits for the unlock key after a restart. `swarm unlock-key{}` shows the key. Keep it outside "
     "the cluster, since no manager opens without it"

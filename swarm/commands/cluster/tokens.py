@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
 
 from swarm.commands import listing, output
 from swarm.commands.context import Context, usage
@@ -14,9 +13,9 @@ from swarm.model.states import Role
 from swarm.wire.messages.control import GetToken
 from swarm.wire.messages.tokens import CreateToken, LimitedTokenView, ListTokens, RemoveTokens
 
-EXPIRES_S: Final = 86400.0
+EXPIRES_S = 86400.0
 """Seconds that a token with a limit of uses lasts, unless the operator says otherwise."""
-LOOPBACKS: Final = ("127.", "localhost:", "[::1]:")
+LOOPBACKS = ("127.", "localhost:", "[::1]:")
 """How addresses begin that no other machine reaches."""
 
 

@@ -7,12 +7,12 @@ gone. So every rule leads to a line, and none has to know about Compose.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from swarm.commands.compose.place import Place
 from swarm.commands.compose.source.text import Text, Value
 
-PARTS_MAX: Final = 500
+PARTS_MAX = 500
 """Of a longer list, no single entry is looked for: each costs a look at the whole service."""
 
 Whole: TypeAlias = Callable[[Value], Value]

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarm.commands.compose.place import Place
 from swarm.commands.parse import size_bytes
 from swarm.model.specs import DriverVolumeSpec, Mount, Topology
 from swarm.model.states import Availability, Sharing, VolumeScope
 
-SPEC: Final = "x-cluster-spec"
-SECTION: Final = f"volumes.NAME.{SPEC}"
+SPEC = "x-cluster-spec"
+SECTION = f"volumes.NAME.{SPEC}"
 
 
 def cluster_spec(place: Place, volume: Mount) -> DriverVolumeSpec:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
 from swarm.commands.compose.place import Place
 from swarm.model.copies import OnLoss
@@ -12,8 +11,8 @@ from swarm.model.mounts import is_on_one_node, local_volumes
 from swarm.model.specs import ANYWHERE, Mount, ServiceSpec
 from swarm.wire.messages.volumes import SetCopies
 
-COPIES: Final = "x-copies"
-SECTION: Final = f"volumes.NAME.{COPIES}"
+COPIES = "x-copies"
+SECTION = f"volumes.NAME.{COPIES}"
 
 
 def problems(wanted: Iterable[SetCopies], specs: Iterable[ServiceSpec]) -> Iterator[str]:

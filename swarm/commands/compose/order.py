@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
-from typing import Final
 
 from attrs import evolve
 
@@ -19,8 +18,8 @@ from swarm.model.specs import (
 )
 from swarm.plan.order.circle import circle
 
-SECTION: Final = "services.NAME.depends_on.SERVICE"
-CONDITIONS: Final = {
+SECTION = "services.NAME.depends_on.SERVICE"
+CONDITIONS = {
     "service_started": StartCondition.STARTED,
     "service_healthy": StartCondition.HEALTHY,
     "service_completed_successfully": StartCondition.COMPLETED,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from attrs import evolve
 
@@ -10,9 +10,9 @@ from swarm.commands.autoscale import bounds, metric, metric_text, within
 from swarm.commands.compose.place import Place
 from swarm.model.specs import Autoscale, Replicated, ServiceSpec
 
-AUTOSCALE: Final = "x-autoscale"
-AT_MOST_ONE: Final = "x-at-most-one"
-SECTION: Final = f"services.NAME.{AUTOSCALE}"
+AUTOSCALE = "x-autoscale"
+AT_MOST_ONE = "x-at-most-one"
+SECTION = f"services.NAME.{AUTOSCALE}"
 
 
 def autoscale(place: Place) -> Autoscale | None:

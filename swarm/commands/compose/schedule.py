@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import evolve
 
 from swarm.commands import parse
@@ -12,8 +10,8 @@ from swarm.model.cronjob import PREFIX, cronjob
 from swarm.model.specs import Labels, Overlap, Schedule
 from swarm.model.specs.schedule import UTC
 
-KEY: Final = "x-schedule"
-SECTION: Final = f"services.NAME.{KEY}"
+KEY = "x-schedule"
+SECTION = f"services.NAME.{KEY}"
 
 
 def schedule(fields: Fields, labels: Labels, deploy: Place) -> Schedule | None:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from swarm.ports.clock import monotonic_seconds, pause
 from swarm.ports.network.free_ports import free_port, is_free
@@ -33,7 +33,7 @@ LIMIT_S = 300.0
 STEP_LIMIT_S = 120.0
 
 
-ENDING: Final = tuple(signal.Signals[f"SIG{name}"] for name in ("INT", "TERM", "HUP", "QUIT"))
+ENDING = tuple(signal.Signals[f"SIG{name}"] for name in ("INT", "TERM", "HUP", "QUIT"))
 """Signals that end the demo, with everything that it has started."""
 
 

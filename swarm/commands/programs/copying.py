@@ -13,7 +13,7 @@ import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from posixpath import basename, dirname, normpath
-from typing import IO, Final, cast
+from typing import IO, cast
 
 from attrs import frozen
 
@@ -23,8 +23,8 @@ from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.programs import FindFile, ProgramInput, Wanted
 from swarm.wire.program_client import ProgramClient
 
-PART_BYTES: Final = 64 * 1024
-ARCHIVE: Final = "-"
+PART_BYTES = 64 * 1024
+ARCHIVE = "-"
 
 
 @frozen

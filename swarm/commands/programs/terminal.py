@@ -14,7 +14,6 @@ import termios
 import tty
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
 
 from swarm.commands.context import Context, ExitCode, fail, stop
 from swarm.executors.programs import Program
@@ -24,9 +23,9 @@ from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.programs import ProgramInput
 from swarm.wire.program_client import ProgramClient
 
-PART_BYTES: Final = 64 * 1024
+PART_BYTES = 64 * 1024
 STDIN, STDOUT, STDERR = 0, 1, 2
-PASSED_ON: Final = (
+PASSED_ON = (
     signal.SIGINT,
     signal.SIGTERM,
     signal.SIGHUP,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NoReturn
+from typing import NoReturn
 
 from swarm.commands import output
 from swarm.commands.context import Context, ExitCode, fail, stop
@@ -18,7 +18,7 @@ from swarm.wire.messages.control import GetService, ListNodes, ListTasks
 from swarm.wire.messages.events import FollowEvents
 from swarm.wire.messages.runs import StartRun
 
-PAUSE_S: Final = 0.5
+PAUSE_S = 0.5
 """Seconds before the events are asked for again after a change of leader."""
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
 
 from attrs import evolve
 
@@ -16,7 +15,7 @@ from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import TaskView
 from swarm.wire.messages.usage import GetUsage
 
-ASK_S: Final = 5.0
+ASK_S = 5.0
 
 
 def with_usage(context: Context, views: Iterable[TaskView]) -> list[TaskView]:

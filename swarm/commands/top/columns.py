@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any
 
 from attrs import frozen
 
@@ -14,8 +14,8 @@ from swarm.commands.services.usage import usage_texts
 from swarm.commands.top.picture import Picture
 from swarm.commands.ui.rows import Tone
 
-GAP: Final = 2
-NAME_SHARE: Final = 0.35
+GAP = 2
+NAME_SHARE = 0.35
 """The part of the width that names may take."""
 
 
@@ -52,7 +52,7 @@ def _clock(at: float) -> str:
     return datetime.fromtimestamp(at).astimezone().strftime("%H:%M:%S")
 
 
-_TONES: Final = (Tone.BAD, Tone.WAITING, Tone.BUSY, Tone.GOOD, Tone.IDLE)
+_TONES = (Tone.BAD, Tone.WAITING, Tone.BUSY, Tone.GOOD, Tone.IDLE)
 
 
 def _by_tone(row: Any, _: Picture) -> tuple[int, str]:
@@ -69,7 +69,7 @@ def _by_memory(row: Any, picture: Picture) -> float:
     return 1.0 if usage is None else -usage.memory_bytes
 
 
-COLUMNS: Final[dict[List, Sequence[Column]]] = {
+COLUMNS: dict[List, Sequence[Column]] = {
     List.SERVICES: (
         Column("NAME", lambda row, _: row.name),
         Column("STATE", lambda row, picture: picture.state_of(row), 20, _by_tone),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Final
 
 from attrs import define, field
 
@@ -21,7 +20,7 @@ from swarm.commands.ui.rows import (
 from swarm.model.usage import TaskUsage
 from swarm.wire.messages.overview import ClusterChanges
 
-EVENTS_MAX: Final = 1_000
+EVENTS_MAX = 1_000
 
 
 @define

@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Sequence
 from enum import Enum, auto
-from typing import Any, Final
+from typing import Any
 
 from attrs import define, field
 
@@ -15,17 +15,17 @@ from swarm.commands.top.picture import Picture
 from swarm.commands.ui.rows import Tone
 
 RESET, BOLD, DIM, REVERSE = "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[7m"
-COLOURS: Final = {
+COLOURS = {
     Tone.GOOD: "\x1b[32m",
     Tone.BUSY: "\x1b[36m",
     Tone.WAITING: "\x1b[33m",
     Tone.BAD: "\x1b[31m",
     Tone.IDLE: DIM,
 }
-KEYS: Final = "1-4 lists  / filter  s sort  r reverse  ↑↓ Enter details  q quit"
-KEYS_OF_DETAILS: Final = "↑↓ scroll  Esc back  q quit"
-KEYS_OF_FILTER: Final = "Enter keep  Esc clear"
-FRAME_LINES: Final = 4
+KEYS = "1-4 lists  / filter  s sort  r reverse  ↑↓ Enter details  q quit"
+KEYS_OF_DETAILS = "↑↓ scroll  Esc back  q quit"
+KEYS_OF_FILTER = "Enter keep  Esc clear"
+FRAME_LINES = 4
 """Lines of the screen that are not rows: views, attention, header, keys."""
 
 

@@ -9,20 +9,19 @@ import termios
 import tty
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
 
 import trio
 
-ENTER: Final = "\x1b[?1049h\x1b[?25l\x1b[2J"
+ENTER = "\x1b[?1049h\x1b[?25l\x1b[2J"
 """The alternate screen, which keeps what the terminal shows now, without a cursor."""
-LEAVE: Final = "\x1b[0m\x1b[?25h\x1b[?1049l"
-READ_BYTES: Final = 1024
+LEAVE = "\x1b[0m\x1b[?25h\x1b[?1049l"
+READ_BYTES = 1024
 
-_SEQUENCES: Final = {
+_SEQUENCES = {
     "[A": "up", "[B": "down", "[C": "right", "[D": "left", "OA": "up", "OB": "down", "OC": "right", "OD": "left",
     "[5~": "pageup", "[6~": "pagedown", "[H": "home", "[F": "end", "OH": "home", "OF": "end", "[1~": "home", "[4~": "end",
 }  # fmt: skip
-_CONTROLS: Final = {"\r": "enter", "\n": "enter", "\x7f": "backspace", "\b": "backspace", "\x1b": "escape"}
+_CONTROLS = {"\r": "enter", "\n": "enter", "\x7f": "backspace", "\b": "backspace", "\x1b": "escape"}
 
 
 def keys_of(data: bytes) -> Iterator[str]:

@@ -7,7 +7,7 @@ import signal
 import sys
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Any, Final
+from typing import Any
 
 import trio
 
@@ -22,13 +22,13 @@ from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ExplainService, FollowLogs, GetCluster
 from swarm.wire.messages.overview import WatchCluster
 
-DRAW_S: Final = 0.1
+DRAW_S = 0.1
 """Seconds between two drawings at least."""
-TICK_S: Final = 1.0
+TICK_S = 1.0
 """Ages grow without any news."""
-RETRY_S: Final = 1.0
-ASK_TIMEOUT_S: Final = 20.0
-TAIL: Final = 200
+RETRY_S = 1.0
+ASK_TIMEOUT_S = 20.0
+TAIL = 200
 
 
 def top(context: Context) -> None:

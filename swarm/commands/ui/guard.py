@@ -12,14 +12,13 @@ Everyone on this machine can connect to the port, and every page that a browser 
 from __future__ import annotations
 
 from hmac import compare_digest
-from typing import Final
 
 from swarm.http.messages import Headers, HttpRequest, Refusal
 
-OWN_NAMES: Final = frozenset(("localhost", "127.0.0.1", "[::1]"))
+OWN_NAMES = frozenset(("localhost", "127.0.0.1", "[::1]"))
 """Names under which a browser reaches this machine, and nothing else. The port may be another one, as behind `ssh -L`."""
-SCHEME: Final = "Bearer "
-HEADERS: Final[Headers] = (
+SCHEME = "Bearer "
+HEADERS: Headers = (
     (
         "Content-Security-Policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "

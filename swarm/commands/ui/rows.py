@@ -6,7 +6,7 @@ A row has the words that a person reads, so that both show the same, and a `tone
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 from attrs import fields, frozen
 
@@ -20,10 +20,10 @@ from swarm.plan.events import Action, ClusterEvent, Subject
 from swarm.wire.messages.control import NodeView, ServiceView, TaskView
 from swarm.wire.messages.overview import ClusterChanges
 
-LAG_MAX: Final = 1_000
+LAG_MAX = 1_000
 """Log entries that a manager may be behind before it counts as slow."""
 
-COMMAND_LENGTH_MAX: Final = 1_000
+COMMAND_LENGTH_MAX = 1_000
 """Characters of a command that are shown with a service's details."""
 
 
@@ -169,7 +169,7 @@ def _service_state(view: ServiceView, update: UpdateState, *, is_failing: bool) 
     return (Tone.BUSY, "working") if is_job else (Tone.GOOD, "running")
 
 
-_TASK_TONES: Final = {
+_TASK_TONES = {
     TaskState.RUNNING: Tone.GOOD,
     TaskState.COMPLETE: Tone.IDLE,
     TaskState.SHUTDOWN: Tone.IDLE,
@@ -240,7 +240,7 @@ def _node_state(view: NodeView) -> tuple[Tone, str]:
     return (Tone.BUSY, "draining") if view.tasks else (Tone.IDLE, "drained")
 
 
-_HAPPENED: Final[dict[str, tuple[Tone, str]]] = {
+_HAPPENED: dict[str, tuple[Tone, str]] = {
     Action.CREATE: (Tone.IDLE, "created"),
     Action.UPDATE: (Tone.BUSY, "changed"),
     Action.REMOVE: (Tone.IDLE, "removed"),

@@ -13,7 +13,6 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from html import escape
-from typing import Final
 from urllib.parse import quote
 
 import trio
@@ -27,10 +26,10 @@ from swarm.ports.entropy import SystemEntropy
 from swarm.ports.system.newer_calls import spawn_session
 from swarm.wire.messages.control import GetCluster, GetService
 
-HOST: Final = "127.0.0.1"
-PORT: Final = 4284
+HOST = "127.0.0.1"
+PORT = 4284
 """The same for everybody, so that a link to a part of the page can be sent to somebody who has it open, too."""
-KEY_BYTES: Final = 24
+KEY_BYTES = 24
 
 
 def serve(context: Context, port: int, opens: bool, service: str = "") -> None:

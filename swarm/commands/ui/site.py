@@ -15,7 +15,7 @@ import json
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import aclosing
 from importlib.resources import files
-from typing import Any, Final
+from typing import Any
 
 from attrs import field, frozen
 
@@ -33,17 +33,17 @@ from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ExplainService, FollowLogs, ListNodes, ListRevisions, LogItem
 from swarm.wire.messages.overview import WatchCluster
 
-TYPES: Final = {
+TYPES = {
     "html": "text/html; charset=utf-8",
     "css": "text/css; charset=utf-8",
     "js": "text/javascript; charset=utf-8",
     "svg": "image/svg+xml",
 }
-LINES_TYPE: Final = "application/x-ndjson; charset=utf-8"
-ASK_TIMEOUT_S: Final = 20.0
-TAIL: Final = 200
+LINES_TYPE = "application/x-ndjson; charset=utf-8"
+ASK_TIMEOUT_S = 20.0
+TAIL = 200
 """Lines of earlier output that are shown."""
-LINE_LENGTH_MAX: Final = 4_000
+LINE_LENGTH_MAX = 4_000
 """Characters of a line that are shown. Programs that print megabytes in one line would stop the browser."""
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from swarm.wire.messages.control import ServiceWhy, SlotWhy
 
-NAMES_MAX: Final = 5
+NAMES_MAX = 5
 """Tasks that a group names. The others are counted."""
-GROUPS_MAX: Final = 50
+GROUPS_MAX = 50
 """Groups that are shown, those that wait first."""
 
 

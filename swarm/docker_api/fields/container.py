@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import evolve, frozen
 
 from swarm.docker_api.came import Came
@@ -46,16 +44,16 @@ from swarm.model.states import (
     MountType,
 )
 
-PROCESS: Final = "process.invalid/"
+PROCESS = "process.invalid/"
 """The image of a plain process begins with this host, which cannot exist. So no engine ever pulls it."""
-GENERIC: Final = ".invalid/runtime"
+GENERIC = ".invalid/runtime"
 """The image of a task for another executor ends with this, behind the executor's kind."""
 
-UNSHOWN: Final = "unshown.invalid/service"
+UNSHOWN = "unshown.invalid/service"
 """The image in lists of a service that cannot be shown."""
 
 # --- parts of a container ------------------------------------------------------------------------------------------
-HEALTH: Final = Section(
+HEALTH = Section(
     (
         Field("Test", "test", TEXTS),
         Field("Interval", "interval_s", DURATION),
@@ -73,7 +71,7 @@ def _word(word: str) -> Words:
     return Words(frozenset((word,)), bool, lambda came: [word] if came.switch() else [])
 
 
-MOUNT: Final = Section(
+MOUNT = Section(
     (
         Field("Type", "type", choice(MountType.BIND)),
         Field("Source", "source", TEXT),
@@ -152,9 +150,7 @@ class FileTarget:
         return present if came.text() in ("", self.show(present, names)) else evolve(present, target=came.text())
 
 
-_MODE: Final = Plain(
-    lambda mode: 0o444 if mode is None else mode, lambda came: 0o444 if came.value is None else came.number()
-)
+_MODE = Plain(lambda mode: 0o444 if mode is None else mode, lambda came: 0o444 if came.value is None else came.number())
 
 
 def _file_section(kind: FileKind) -> Section:
@@ -200,7 +196,7 @@ def _files(kind: FileKind) -> FileReferences:
 
 
 # --- runtimes ------------------------------------------------------------------------------------------------------
-_COMMON: Final = (
+_COMMON = (
     Field("Env", "runtime.env", TEXTS),
     Field("Dir", "runtime.dir", TEXT),
     Field("User", "runtime.user", TEXT),
@@ -211,7 +207,7 @@ _COMMON: Final = (
     Field("Configs", "files", _files(FileKind.CONFIG)),
     Field("Isolation", "", constant("default", why="only Windows isolates containers in several ways")),
 )
-CONTAINER: Final = Section(
+CONTAINER = Section(
     (
         Field("Image", "runtime.image", TEXT, always=True),
         Field("Labels", "runtime.labels", MAP),
@@ -245,7 +241,7 @@ CONTAINER: Final = Section(
         *_COMMON,
     )
 )
-PROCESS_FIELDS: Final = Section((Field("Command", "runtime.command", TEXTS), *_COMMON))
+PROCESS_FIELDS = Section((Field("Command", "runtime.command", TEXTS), *_COMMON))
 
 
 @frozen

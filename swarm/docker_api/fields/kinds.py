@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any
 
 from attrs import frozen
 
@@ -22,8 +22,8 @@ from swarm.model.specs import Global, GlobalJob, Mode, Replicated, ReplicatedJob
 from swarm.model.spelling import ulimits
 from swarm.model.states import FileKind
 
-NANOSECONDS: Final = 1_000_000_000
-DURATION_MAX: Final = (1 << 63) - 1
+NANOSECONDS = 1_000_000_000
+DURATION_MAX = (1 << 63) - 1
 """292 years."""
 
 
@@ -37,20 +37,20 @@ def seconds(came: Came) -> float:
     return came.number() / NANOSECONDS
 
 
-TEXT: Final = Plain(str, Came.text)
-NUMBER: Final = Plain(int, Came.number)
-REAL: Final = Plain(float, Came.real)
-SWITCH: Final = Plain(bool, Came.switch)
-MAYBE: Final = Plain(lambda value: value, lambda came: None if came.value is None else came.switch())
+TEXT = Plain(str, Came.text)
+NUMBER = Plain(int, Came.number)
+REAL = Plain(float, Came.real)
+SWITCH = Plain(bool, Came.switch)
+MAYBE = Plain(lambda value: value, lambda came: None if came.value is None else came.switch())
 """True, false or not set."""
-TEXTS: Final = Plain(list, Came.texts)
-MAP: Final = Plain(dict, Came.mapping)
-DURATION: Final = Plain(nanoseconds, seconds)
-MAYBE_DURATION: Final = Plain(
+TEXTS = Plain(list, Came.texts)
+MAP = Plain(dict, Came.mapping)
+DURATION = Plain(nanoseconds, seconds)
+MAYBE_DURATION = Plain(
     lambda value: None if value is None else nanoseconds(value),
     lambda came: None if came.value is None else seconds(came),
 )
-COUNT_TEXT: Final = Plain(lambda value: str(value or 0), lambda came: _whole(came))
+COUNT_TEXT = Plain(lambda value: str(value or 0), lambda came: _whole(came))
 """A user's or group's number, which is a text in JSON."""
 
 
@@ -125,7 +125,7 @@ class Words:
 
 
 # --- modes ---------------------------------------------------------------------------------------------------------
-_MODES: Final[dict[str, type[Mode]]] = {
+_MODES: dict[str, type[Mode]] = {
     "Replicated": Replicated,
     "Global": Global,
     "ReplicatedJob": ReplicatedJob,
@@ -133,7 +133,7 @@ _MODES: Final[dict[str, type[Mode]]] = {
 }
 
 
-MODES: Final[dict[str, type[Mode]]] = {
+MODES: dict[str, type[Mode]] = {
     "replicated": Replicated,
     "global": Global,
     "replicated-job": ReplicatedJob,
@@ -218,7 +218,7 @@ def _read_ulimits(came: Came) -> tuple[str, ...]:
     return tuple(found)
 
 
-ULIMITS: Final = Plain(
+ULIMITS = Plain(
     lambda values: [{"Name": name, "Soft": soft, "Hard": hard} for name, soft, hard in ulimits(values)], _read_ulimits
 )
 
@@ -229,11 +229,11 @@ def _host(text: str) -> str:
     return text if " " in text or not colon else f"{address} {name}"
 
 
-HOSTS: Final = Plain(lambda values: [_host(text) for text in values], Came.texts)
+HOSTS = Plain(lambda values: [_host(text) for text in values], Came.texts)
 
 
 # --- security options ----------------------------------------------------------------------------------------------
-_SELINUX: Final = ("User", "Role", "Type", "Level")
+_SELINUX = ("User", "Role", "Type", "Level")
 
 
 def _show_privileges(options: Iterable[str]) -> Json:

@@ -6,7 +6,7 @@ have a `constant`.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from attrs import evolve, frozen
 
@@ -67,7 +67,7 @@ class NetworkId:
         return present if present and came.text() == self.show(present, names) else names.network_name(came.text())
 
 
-_NETWORKS: Final = Items(
+_NETWORKS = Items(
     Section((Field("Target", "name", NetworkId()), Field("Aliases", "aliases", TEXTS)), first=NetworkUse("")),
     lambda use: use.name.casefold(),
 )
@@ -135,16 +135,14 @@ def _read_preferences(came: Came) -> tuple[str, ...]:
     return tuple([item.fields()["Spread"].fields()["SpreadDescriptor"].text() for item in came.items()])
 
 
-_PREFERENCES: Final = Plain(
-    lambda values: [{"Spread": {"SpreadDescriptor": label}} for label in values], _read_preferences
-)
-_PLATFORMS: Final = Plain(
+_PREFERENCES = Plain(lambda values: [{"Spread": {"SpreadDescriptor": label}} for label in values], _read_preferences)
+_PLATFORMS = Plain(
     lambda values: [{"Architecture": each.architecture, "OS": each.os} for each in values],
     lambda came: tuple(
         [Platform(item.fields()["Architecture"].text(), item.fields()["OS"].text()) for item in came.items()]
     ),
 )
-RESOURCES: Final = Section(
+RESOURCES = Section(
     (
         Field(
             "Limits",
@@ -171,7 +169,7 @@ RESOURCES: Final = Section(
     ),
     blank=ResourceRequirements(),
 )
-RESTART: Final = Section(
+RESTART = Section(
     (
         Field("Condition", "condition", choice(RestartCondition.ANY)),
         Field("Delay", "delay_s", duration(RestartPolicy().delay_s), always=True),
@@ -180,7 +178,7 @@ RESTART: Final = Section(
     ),
     blank=RestartPolicy(),
 )
-PLACEMENT: Final = Section(
+PLACEMENT = Section(
     (
         Field("Constraints", "constraints", TEXTS),
         Field("Preferences", "preferences", _PREFERENCES),
@@ -189,8 +187,8 @@ PLACEMENT: Final = Section(
     ),
     blank=Placement(),
 )
-LOG_DRIVER: Final = Section((Field("Name", "name", TEXT), Field("Options", "options", MAP)), first=LogDriver())
-TASK: Final = Section(
+LOG_DRIVER = Section((Field("Name", "name", TEXT), Field("Options", "options", MAP)), first=LogDriver())
+TASK = Section(
     (
         Field("ContainerSpec", "", Runtime(), always=True),
         Field("Resources", "resources", RESOURCES),
@@ -204,14 +202,14 @@ TASK: Final = Section(
 )
 
 # --- services ------------------------------------------------------------------------------------------------------
-_USUAL: Final = UpdateConfig()
+_USUAL = UpdateConfig()
 
 
 def _monitor(came: Came) -> float:
     return came.number() / 1e9 or _USUAL.monitor_s
 
 
-UPDATE: Final = Section(
+UPDATE = Section(
     (
         Field("Parallelism", "parallelism", NUMBER, always=True),
         Field("Delay", "delay_s", DURATION),
@@ -255,7 +253,7 @@ class ChosenNumber:
         return present if number == self.show(present, names) else evolve(present, published=number, is_assigned=False)
 
 
-PORT: Final = Section(
+PORT = Section(
     (
         Field("Name", "name", TEXT),
         Field("Protocol", "protocol", choice(Protocol.TCP)),
@@ -273,16 +271,14 @@ def _read_endpoint_mode(came: Came) -> EndpointMode:
     return EndpointMode.DNSRR if found is EndpointMode.DNSRR else EndpointMode.AUTO
 
 
-_ENDPOINT_MODE: Final = Plain(
-    lambda mode: str(mode if mode is EndpointMode.DNSRR else EndpointMode.VIP), _read_endpoint_mode
-)
-ENDPOINT: Final = Section(
+_ENDPOINT_MODE = Plain(lambda mode: str(mode if mode is EndpointMode.DNSRR else EndpointMode.VIP), _read_endpoint_mode)
+ENDPOINT = Section(
     (
         Field("Mode", "endpoint_mode", _ENDPOINT_MODE),
         Field("Ports", "ports", Items(PORT, lambda port: (port.target, port.protocol))),
     )
 )
-SERVICE: Final = Section(
+SERVICE = Section(
     (
         Field("Name", "name", TEXT, always=True),
         Field("Labels", "labels", MAP, always=True),
@@ -294,7 +290,7 @@ SERVICE: Final = Section(
         Field("Networks", "task", OlderNetworks()),
     )
 )
-BLANK: Final = ServiceSpec("", TaskSpec(ContainerSpec("")))
+BLANK = ServiceSpec("", TaskSpec(ContainerSpec("")))
 
 
 def show_service(spec: ServiceSpec, names: NameTranslator) -> dict[str, Any]:

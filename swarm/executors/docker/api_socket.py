@@ -10,15 +10,14 @@ from __future__ import annotations
 import io
 import tarfile
 from pathlib import PurePosixPath
-from typing import Final
 
 from attrs import evolve
 
 from swarm.model.specs import ContainerSpec, Mount
 from swarm.model.states import MountType
 
-ENGINE_SOCKETS: Final = ("/var/run/docker.sock", "/run/docker.sock")
-DIRECTORY: Final = "/run/swarm-api"
+ENGINE_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
+DIRECTORY = "/run/swarm-api"
 """Where the socket's directory is mounted in containers."""
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 from contextlib import suppress
-from typing import Final
 from urllib.parse import quote
 
 import trio
@@ -17,9 +16,9 @@ from swarm.executors.programs import Copy, FileStat, Lending, Output
 from swarm.http.client import BadAnswer
 from swarm.http.messages import Response
 
-DIRECTORY_BIT: Final = 1 << 31
+DIRECTORY_BIT = 1 << 31
 """A directory in the modes of Go, which the engine reports."""
-LINKS_MAX: Final = 16
+LINKS_MAX = 16
 
 
 async def open_archive(engine: EngineCalls, container: str, copy: Copy) -> ArchiveIn | ArchiveOut:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
 from attrs import define
 
@@ -14,8 +14,8 @@ from swarm.executors.docker.events import Changes
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
 
-OF_CONTAINER: Final = "container:"
-OF_SERVICE: Final = "service:"
+OF_CONTAINER = "container:"
+OF_SERVICE = "service:"
 
 
 @define(eq=False)

@@ -11,7 +11,6 @@ import signal
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
 from itertools import count
-from typing import Final
 
 import trio
 from attrs import define, field
@@ -24,20 +23,20 @@ from swarm.ports.system import processes
 from swarm.ports.system.sessions import end_session, signal_session
 from swarm.runtime.scope import to_the_end
 
-FRAME_BYTES: Final = 8
+FRAME_BYTES = 8
 """The engine puts a head before each part of the output, unless the program has a terminal: its kind, and its size."""
-ERRORS: Final = 2
+ERRORS = 2
 """The kind of what a program writes to its errors."""
-LOOK_S_MIN: Final = 0.002
-LOOK_S_MAX: Final = 0.5
+LOOK_S_MIN = 0.002
+LOOK_S_MAX = 0.5
 """Seconds between two looks at a program that has closed its output and still runs."""
-OUTPUT_BYTES_MAX: Final = 64 * 1024
+OUTPUT_BYTES_MAX = 64 * 1024
 """What is kept of a command's output."""
-KILL_S: Final = 5.0
+KILL_S = 5.0
 """Seconds for a `kill` inside of the container."""
-MARK: Final = "SWARM_EXEC"
+MARK = "SWARM_EXEC"
 """The variable by which a program is found inside of its container."""
-KILL: Final = f'for p in /proc/[0-9]*; do grep -q "{MARK}=$1" $p/environ && kill -$2 ${{p#/proc/}}; done 2>/dev/null'
+KILL = f'for p in /proc/[0-9]*; do grep -q "{MARK}=$1" $p/environ && kill -$2 ${{p#/proc/}}; done 2>/dev/null'
 
 
 @define(eq=False)

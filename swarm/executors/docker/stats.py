@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 from urllib.parse import quote
 
 import trio
@@ -15,10 +15,10 @@ from swarm.executors.measuring import Consumption
 from swarm.http.client import BadAnswer, fetch
 from swarm.model.ids import TaskId
 
-UNREAD_S: Final = 30.0
+UNREAD_S = 30.0
 """Seconds without a reader after which a stream ends."""
-LINE_BYTES_MAX: Final = 1 << 20
-_IDLE_FILES: Final = ("inactive_file", "total_inactive_file")
+LINE_BYTES_MAX = 1 << 20
+_IDLE_FILES = ("inactive_file", "total_inactive_file")
 """Files that the kernel drops first, with control groups of versions 2 and 1."""
 
 

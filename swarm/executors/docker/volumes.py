@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
@@ -30,7 +30,7 @@ from swarm.model.specs import EXTERNAL, ContainerSpec, GlobalJob, Mount, Replica
 from swarm.model.states import MountType
 from swarm.ports.storage import disk
 
-WITH_SUBPATHS: Final = (1, 45)
+WITH_SUBPATHS = (1, 45)
 """The API from which on engines know subpaths. Older ones, and Podman, mount the whole volume and say nothing."""
 _PASSWORD = re.compile(r"\b(pass(?:word)?2?)=[^, ]*", re.IGNORECASE)
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Mapping
 from posixpath import normpath
-from typing import Final
 
 from attrs import define, evolve
 
@@ -21,10 +20,10 @@ from swarm.ports.storage import disk
 from swarm.ports.system import processes
 from swarm.ports.system.sessions import Session, open_session, signal_session
 
-TERMINAL_KIND: Final = "TERM=xterm"
+TERMINAL_KIND = "TERM=xterm"
 """Docker's, too."""
 # The first terminal that a session's leader opens becomes its own. Only root may join groups, so the user is switched later.
-SCRIPT: Final = """\
+SCRIPT = """\
 [ -z "$1" ] || exec <>"$1" >&0 2>&1
 [ -z "$2" ] || ulimit -S -n "$2"
 cd -- "$3" || exit 126

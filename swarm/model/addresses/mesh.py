@@ -10,52 +10,51 @@ This is the only place for these constants: rules, devices and the documentation
 from __future__ import annotations
 
 from ipaddress import IPv4Network
-from typing import Final
 
 from swarm.model.ids import NodeNumber
 
-NODES: Final = IPv4Network("10.127.0.0/16")
+NODES = IPv4Network("10.127.0.0/16")
 """The nodes' own addresses. No network of the cluster has them."""
-NUMBER_MAX: Final = 253
+NUMBER_MAX = 253
 """The highest node number with addresses on the mesh. Nodes beyond it serve their own tasks only."""
-_GATEWAY: Final = 254
+_GATEWAY = 254
 """Last byte of the address that routes to a node lead through. It belongs to no device."""
 
-DEVICE: Final = "swarm-mesh"
+DEVICE = "swarm-mesh"
 """The VXLAN device between all nodes."""
-TABLE: Final = "swarm-mesh"
+TABLE = "swarm-mesh"
 """The nftables table, in the families `ip`, `ip6` and `bridge`."""
-MESH_ID: Final = 0xFFFFFE
+MESH_ID = 0xFFFFFE
 """The VXLAN ID of the mesh, 16777214. Networks have theirs from 1 on."""
-MESH_MTU: Final = 1370
+MESH_MTU = 1370
 """Fits into 1,500 bytes with the headers of VXLAN (50) and of WireGuard over IPv6 (80)."""
 
-KIND_MASK: Final = 0xFF0000
+KIND_MASK = 0xFF0000
 """The bits of a packet's mark that tell what it is for. The lower ones hold a number."""
-PICKED: Final = 0x420000
+PICKED = 0x420000
 """Mark of a packet that begins a flow to a service, plus the index of the task that was picked."""
-BACK: Final = 0x430000
+BACK = 0x430000
 """Mark of a reply, plus the number of the node that it goes back through. Also the number of that node's routing
 table."""
-RULE_FIRST: Final = 4200
+RULE_FIRST = 4200
 """Priority of the first routing rule. Node N's rule has this plus N, and `RULE_LAST` ends them."""
-RULE_LAST: Final = 4500
+RULE_LAST = 4500
 
-TUNNEL_DEVICES: Final = ("swarm-wg0", "swarm-wg1")
+TUNNEL_DEVICES = ("swarm-wg0", "swarm-wg1")
 """The WireGuard devices for keys of even and odd generations. Both exist only while a key is replaced."""
-TUNNEL_PORTS: Final = (4242, 4243)
+TUNNEL_PORTS = (4242, 4243)
 """Their UDP ports."""
-_TUNNEL_PARTS: Final = (0, 255)
+_TUNNEL_PARTS = (0, 255)
 """Third byte of their addresses."""
 
 PUBLISHED_FIRST, PUBLISHED_LAST = 30_000, 32_767
 """The ports given to services that publish one without choosing its number: below those that Linux gives to clients."""
 
-MESH_PLUGIN: Final = ("Network", "mesh")
+MESH_PLUGIN = ("Network", "mesh")
 """Among a node's plugins, this means that it answers at the published ports of all services."""
-TUNNEL_PLUGIN: Final = ("Network", "wireguard")
+TUNNEL_PLUGIN = ("Network", "wireguard")
 """Among a node's plugins, this means that it can encrypt what it sends to other nodes."""
-SLOW_TUNNEL_PLUGIN: Final = ("Network", "wireguard-go")
+SLOW_TUNNEL_PLUGIN = ("Network", "wireguard-go")
 """The program `wireguard-go` encrypts there instead of the kernel, which costs most of the throughput."""
 
 

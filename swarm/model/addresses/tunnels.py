@@ -7,16 +7,15 @@ ports and addresses, so both keys can be in use while one replaces the other.
 from __future__ import annotations
 
 from ipaddress import IPv6Address, IPv6Network, ip_address
-from typing import Final
 
 from swarm.model.addresses.mesh import NODES, TUNNEL_DEVICES, TUNNEL_PORTS, tunnel_address
 from swarm.model.ids import NodeNumber
 
-NODES_6: Final = IPv6Network("fd73:776d:7467::/64")
+NODES_6 = IPv6Network("fd73:776d:7467::/64")
 """The nodes' IPv6 addresses in the tunnels, for those that reach each other by IPv6."""
-HEADERS_BYTES: Final = 80
+HEADERS_BYTES = 80
 """What encryption adds to a packet: IPv6 40 (IPv4: 20), UDP 8, WireGuard 32."""
-ECHO_PORT: Final = 4244
+ECHO_PORT = 4244
 """UDP port on which nodes answer each other inside the tunnels. An answer shows that no firewall drops the packets."""
 
 

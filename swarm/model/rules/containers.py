@@ -10,7 +10,6 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from difflib import get_close_matches
-from typing import Final
 
 from swarm.model.mounts import group_of
 from swarm.model.quote import brief, quoted
@@ -19,21 +18,21 @@ from swarm.model.specs import ANYWHERE, CREATED, EXTERNAL, NONRECURSIVE, PROPAGA
 from swarm.model.spelling import capability, host_entries, path_of, ulimit
 from swarm.model.states import MountType, NetworkMode
 
-PATH_LENGTH_MAX: Final = 4095
+PATH_LENGTH_MAX = 4095
 """The kernel accepts no longer paths."""
-HOSTNAME_LENGTH_MAX: Final = 64
+HOSTNAME_LENGTH_MAX = 64
 """See `HOST_NAME_MAX` in limits.h(0p)."""
-OOM_SCORE_MAX: Final = 1_000
-LIMIT_MAX: Final = (1 << 63) - 1
-TMPFS_MODE_MAX: Final = (1 << 32) - 1
+OOM_SCORE_MAX = 1_000
+LIMIT_MAX = (1 << 63) - 1
+TMPFS_MODE_MAX = (1 << 32) - 1
 """The Engine API has 32 bits for it."""
-GATEWAY: Final = "host-gateway"
+GATEWAY = "host-gateway"
 """In a hosts entry, the address at which a container reaches its machine."""
-ULIMITS: Final = frozenset((
+ULIMITS = frozenset((
     "core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss", "rtprio", "rttime",
     "sigpending", "stack",
 ))  # fmt: skip
-CAPABILITIES: Final = frozenset((
+CAPABILITIES = frozenset((
     "ALL", "AUDIT_CONTROL", "AUDIT_READ", "AUDIT_WRITE", "BLOCK_SUSPEND", "BPF", "CHECKPOINT_RESTORE", "CHOWN", "DAC_OVERRIDE",
     "DAC_READ_SEARCH", "FOWNER", "FSETID", "IPC_LOCK", "IPC_OWNER", "KILL", "LEASE", "LINUX_IMMUTABLE", "MAC_ADMIN",
     "MAC_OVERRIDE", "MKNOD", "NET_ADMIN", "NET_BIND_SERVICE", "NET_BROADCAST", "NET_RAW", "PERFMON", "SETFCAP", "SETGID",
@@ -42,30 +41,30 @@ CAPABILITIES: Final = frozenset((
 ))  # fmt: skip
 """See capabilities(7)."""
 
-_DEVICE: Final = re.compile(r"/[^:]*:/[^:]*:[rwm]{1,3}\Z")
-_NAMESPACES: Final = {
+_DEVICE = re.compile(r"/[^:]*:/[^:]*:[rwm]{1,3}\Z")
+_NAMESPACES = {
     "ipc": ("host", "private", "shareable", "none"),
     "userns": ("host",),
     "cgroupns": ("host", "private"),
     "uts": ("host",),
 }
-_RUNTIME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
-_GPUS: Final = re.compile(r"(?:all|[1-9][0-9]{0,3}|device=[a-zA-Z0-9_.:/=,-]+)\Z")
-_VOLUME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")
-_OWN_SYSCTL: Final = re.compile(
+_RUNTIME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
+_GPUS = re.compile(r"(?:all|[1-9][0-9]{0,3}|device=[a-zA-Z0-9_.:/=,-]+)\Z")
+_VOLUME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")
+_OWN_SYSCTL = re.compile(
     r"(?:kernel\.(?:domainname|msgmax|msgmnb|msgmni|sem|shmall|shmmax|shmmni|shm_rmid_forced)\Z|fs\.mqueue\.|net\.|user\.)"
 )
 """Settings of which a container has its own. All others are those of the machine."""
-_TMPFS: Final = re.compile(
+_TMPFS = re.compile(
     r"(?:defaults|ro|rw|(?:no)?(?:suid|dev|exec|atime|diratime|relatime|strictatime|mand)|a?sync|dirsync"
     r"|(?:size|mode|uid|gid|nr_inodes|nr_blocks|mpol)=.+)\Z"
 )
-_LOG_OPTIONS: Final = {
+_LOG_OPTIONS = {
     "json-file": "compress env env-regex labels labels-regex max-buffer-size max-file max-size mode tag",
     "local": "compress env env-regex labels labels-regex max-buffer-size max-file max-size mode tag",
 }
 """Those of the drivers that are part of every engine."""
-_LOG_SIZE: Final = re.compile(r"-1|[0-9]+(?:\.[0-9]+)?\s?[kmgtp]?i?b?", re.IGNORECASE)
+_LOG_SIZE = re.compile(r"-1|[0-9]+(?:\.[0-9]+)?\s?[kmgtp]?i?b?", re.IGNORECASE)
 
 
 def engine_problems(container: ContainerSpec) -> Iterator[str]:

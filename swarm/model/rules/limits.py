@@ -7,24 +7,23 @@ of a faulty program, and is refused before any other check.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sized
-from typing import Final
 
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 
-PREFERENCES_MAX: Final = 16
+PREFERENCES_MAX = 16
 """Levels to spread over, one within the other (region, zone, rack, ...). The scheduler walks them for each task."""
-CONSTRAINTS_MAX: Final = 256
+CONSTRAINTS_MAX = 256
 """Each is checked against every node."""
-MOUNTS_MAX: Final = 1_000
+MOUNTS_MAX = 1_000
 """Each becomes a kernel mount in every container."""
-PORTS_MAX: Final = 5_000
+PORTS_MAX = 5_000
 """Each published port is a process or a firewall rule on its node. Media servers publish thousands."""
-ENTRIES_MAX: Final = 10_000
+ENTRIES_MAX = 10_000
 """Most entries of any other list.
 
 The kernel accepts 2 MiB of arguments and environment together, and nothing reads so many labels.
 """
-PLACEHOLDERS_MAX: Final = 1_000
+PLACEHOLDERS_MAX = 1_000
 """Placeholders such as `{{.Task.Slot}}`.
 
 Each takes some 15 us when the service is written, and at each start of a task.

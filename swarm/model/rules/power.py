@@ -6,19 +6,18 @@ Whoever may start such a task can become root there. So a deployer may only with
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from swarm.model.specs import ContainerSpec, Isolation, Mount, ServiceSpec
 from swarm.model.specs.autoscale import Measure
 from swarm.model.states import MountType, NetworkMode, PidMode
 
-USUAL_CAPABILITIES: Final = frozenset({
+USUAL_CAPABILITIES = frozenset({
     "AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
     "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 })  # fmt: skip
 """Those that the engine gives every container."""
-NETWORK_FILE_SYSTEMS: Final = frozenset({"nfs", "nfs4", "cifs", "tmpfs"})
-HARMLESS_SECURITY: Final = ("no-new-privileges",)
+NETWORK_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "tmpfs"})
+HARMLESS_SECURITY = ("no-new-privileges",)
 
 
 def powers(spec: ServiceSpec) -> list[str]:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import field, frozen
 
 from swarm.model.specs.services import NO_RESOURCES, Labels, Platform, Resources
@@ -125,7 +123,7 @@ class RaftSettings:
     heartbeat_tick: int = 1
 
 
-FOUNDING_HEARTBEAT_S: Final = 2.0
+FOUNDING_HEARTBEAT_S = 2.0
 """The heartbeat period of new clusters: the shortest without false alarms in a day of blips (`benchmarks/blips.py`)."""
 
 
@@ -158,5 +156,5 @@ class ClusterSettings:
     """Tasks move by themselves to nodes that came late."""
 
 
-NEW_CLUSTER: Final = ClusterSettings(heartbeat_period_s=FOUNDING_HEARTBEAT_S)
+NEW_CLUSTER = ClusterSettings(heartbeat_period_s=FOUNDING_HEARTBEAT_S)
 """The settings of a new cluster, unless its founder chooses others."""

@@ -11,7 +11,6 @@ changes nothing. So a new leader just goes on.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final
 
 from attrs import evolve, frozen
 
@@ -28,7 +27,7 @@ from swarm.plan.schedule.need import demand_of
 from swarm.plan.schedule.room import Room
 from swarm.plan.volumes.groups import group_of, services_with
 
-AWAY_S: Final = 600.0
+AWAY_S = 600.0
 """A node with a copy may be away for so long before another one gets all of the data."""
 
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Final
 
 from attrs import evolve
 
@@ -28,7 +27,7 @@ from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.homes import node_of, unfinished, wanted_with
 
-LOST_MAX: Final = 5
+LOST_MAX = 5
 """So many earlier losses of a volume are remembered."""
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
 
 from attrs import frozen
 
@@ -17,11 +16,11 @@ from swarm.plan.doctor.nodes import Examined
 from swarm.plan.doctor.words import DISK_LOAD, UNLOCK, listed, typed
 from swarm.plan.nodes.root import has_moved
 
-BEHIND_MAX: Final = 1000
+BEHIND_MAX = 1000
 """Log entries. A manager that works lags by a few."""
-NODES_FOR_MORE_MANAGERS: Final = 3
+NODES_FOR_MORE_MANAGERS = 3
 """A cluster with fewer nodes cannot have three managers."""
-ROOT_S_MIN: Final = 90 * 86400.0
+ROOT_S_MIN = 90 * 86400.0
 """Before the root's end. Replacing it may take a day, and machines that are away have to join again."""
 
 

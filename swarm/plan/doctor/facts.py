@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Final
 
 from attrs import frozen
 
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER
 
-READY: Final = "ready"
+READY = "ready"
 """The state of a node that waits for nothing."""
 
 

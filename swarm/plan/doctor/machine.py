@@ -4,28 +4,27 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Final
 
 from attrs import frozen
 
 from swarm.plan.doctor.facts import Check, Finding, KernelTable, MachineFacts, TableName
 from swarm.plan.doctor.words import DISK_LOAD, RESTART, typed
 
-ROOM_BYTES_MIN: Final = 1_000_000_000
+ROOM_BYTES_MIN = 1_000_000_000
 """As the alert rule `SwarmDiskFull` has it. On small disks, a tenth is enough."""
-ROOM_SHARE_MIN: Final = 0.1
-FILES_SHARE_MIN: Final = 0.05
-FLUSH_S_MAX: Final = 0.1
+ROOM_SHARE_MIN = 0.1
+FILES_SHARE_MIN = 0.05
+FLUSH_S_MAX = 0.1
 """Each change of the cluster waits for one flush on most managers. Good disks take 1 to 10 ms."""
-FULL_SHARE: Final = 0.8
+FULL_SHARE = 0.8
 """From here on, a table is about to be full."""
 
 
-PACKAGES: Final = {"ip": "iproute2", "nft": "nftables", "wg": "wireguard-tools"}
+PACKAGES = {"ip": "iproute2", "nft": "nftables", "wg": "wireguard-tools"}
 """The programs that networks between nodes use, with Debian's packages."""
-ENCRYPTING: Final = "wg"
+ENCRYPTING = "wg"
 """The one without which networks work, too."""
-_SETTINGS: Final = re.compile(r"net\.ipv4\.(ip_forward|conf\.swarm[a-z0-9-]*\.rp_filter)", re.ASCII)
+_SETTINGS = re.compile(r"net\.ipv4\.(ip_forward|conf\.swarm[a-z0-9-]*\.rp_filter)", re.ASCII)
 """Those that a node may have changed. Others could give its programs root's rights."""
 
 
@@ -38,7 +37,7 @@ class _Words:
     remedy: str
 
 
-_TABLES: Final = {
+_TABLES = {
     TableName.CONNECTIONS: _Words(
         "tracked connections", "new connections are dropped", "sysctl -w net.netfilter.nf_conntrack_max={0}"
     ),

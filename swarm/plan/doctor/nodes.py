@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Final
 
 from attrs import evolve, frozen
 
@@ -20,15 +19,15 @@ from swarm.plan.doctor.words import LOCKED, RESTART, START, UNLOCK, shortened, t
 from swarm.plan.nodes.offers import CHOSEN, lacking
 from swarm.plan.nodes.runtimes import silence_note
 
-CLOCK_S_MAX: Final = 1.0
+CLOCK_S_MAX = 1.0
 """Clocks that follow a time server differ by milliseconds. More shows in the order of logs and events."""
-CLOCKS_MIN: Final = 3
+CLOCKS_MIN = 3
 """Of two clocks, nobody can tell which one is wrong; the leader's counts then."""
-FINDINGS_MAX: Final = 50
+FINDINGS_MAX = 50
 """For one node."""
-RENEWAL_S: Final = 3600.0
+RENEWAL_S = 3600.0
 """After the last moment for a renewal. Failed attempts are repeated once an hour."""
-WATCHDOG: Final = (
+WATCHDOG = (
     "ls /dev/watchdog || modprobe softdog; mkdir -p /etc/systemd/system.conf.d; "
     "printf '[Manager]\\nRuntimeWatchdogSec=15\\n' >/etc/systemd/system.conf.d/watchdog.conf; systemctl daemon-reexec"
 )

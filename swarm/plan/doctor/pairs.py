@@ -9,13 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from hashlib import blake2b
-from typing import Final
 
 from swarm.model.ids import NodeId
 
-WHOLE_MAX: Final = 40
+WHOLE_MAX = 40
 """Nodes of which every pair is tried: 780 pairs."""
-NEXT: Final = 4
+NEXT = 4
 
 
 def pairs(

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
-from typing import Final
 
 from attrs import frozen
 
@@ -21,14 +20,14 @@ from swarm.plan.doctor.nodes import Examined
 from swarm.plan.doctor.sources import let_in
 from swarm.plan.doctor.words import listed, shortened, typed
 
-DOORS_MAX: Final = 100
+DOORS_MAX = 100
 """Published ports that are tried through a node. With more, each examination takes others."""
-TRIES: Final = 4
+TRIES = 4
 """Connections to each port. Each goes to one of the service's tasks, so a dead one of three is met by four of five tries."""
-NAMES_MAX: Final = 20
+NAMES_MAX = 20
 """Names that are looked up on a node."""
-REFUSED: Final = "refused"
-REFUSED_S: Final = 300.0
+REFUSED = "refused"
+REFUSED_S = 300.0
 """How long a refused task counts. Tasks are tried again at least every five minutes."""
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, collapse_addresses, ip_address
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from swarm.model.objects import Node
 from swarm.plan.doctor.words import typed
@@ -15,11 +15,11 @@ from swarm.plan.networks.directory import address_of
 
 N = TypeVar("N", IPv4Network, IPv6Network)
 
-SINGLE_MAX: Final = 16
+SINGLE_MAX = 16
 """Addresses that are written one by one. More are joined to networks that contain no other address."""
-LOOK: Final = "iptables -L INPUT -nv"
+LOOK = "iptables -L INPUT -nv"
 """For nodes without a known address."""
-LOOK_FIREWALLD: Final = "firewall-cmd --list-all"
+LOOK_FIREWALLD = "firewall-cmd --list-all"
 
 
 def trusted(kind: str, names: Iterable[str]) -> str:

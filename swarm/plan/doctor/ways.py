@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final
 
 from attrs import frozen
 
@@ -22,14 +21,14 @@ from swarm.plan.doctor.nodes import Examined
 from swarm.plan.doctor.sources import let_in, trusted
 from swarm.plan.doctor.words import listed, shortened, typed
 
-REFUSED: Final = "refused"
+REFUSED = "refused"
 """In the reason, when the machine answers but nothing listens there."""
-_TUNNEL_PORTS: Final = ",".join(map(str, TUNNEL_PORTS))
-PAIRS_MAX: Final = 20_000
+_TUNNEL_PORTS = ",".join(map(str, TUNNEL_PORTS))
+PAIRS_MAX = 20_000
 """Broken pairs of which all are looked at, which takes some 10 ms. So many do not come from a few nodes."""
-LOAD_MAX: Final = 4.0
+LOAD_MAX = 4.0
 """From this load on, answers may come too late to count."""
-OTHERS_MAX: Final = 20
+OTHERS_MAX = 20
 """Broken ways of each node that are looked at if there are more than `PAIRS_MAX`."""
 
 

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from shlex import quote
-from typing import Final
 
-NAMED_MAX: Final = 5
-TEXT_MAX: Final = 500
+NAMED_MAX = 5
+TEXT_MAX = 500
 """Characters of what a node says about itself. Its own messages are shorter."""
-PATH_MAX: Final = 4096
+PATH_MAX = 4096
 """As Linux limits it."""
-START: Final = "systemctl start swarm || swarm up --detach"
+START = "systemctl start swarm || swarm up --detach"
 """The second command is for nodes that were started by hand."""
-DISK_LOAD: Final = "command -v iostat || apt-get install sysstat; iostat -x 1 5"
-RESTART: Final = f"swarm stop && {{ {START}; }}"
+DISK_LOAD = "command -v iostat || apt-get install sysstat; iostat -x 1 5"
+RESTART = f"swarm stop && {{ {START}; }}"
 
-LOCKED: Final = "locked: it waits for its unlock key, which swarm unlock-key shows on a manager that runs"
-UNLOCK: Final = "swarm unlock"
+LOCKED = "locked: it waits for its unlock key, which swarm unlock-key shows on a manager that runs"
+UNLOCK = "swarm unlock"
 
 
 def listed(names: Sequence[str]) -> str:

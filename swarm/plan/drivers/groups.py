@@ -6,8 +6,6 @@ when the service is removed may another one get the volume. Slots share volumes 
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import evolve
 
 from swarm.model.driver_volumes import DriverVolume, VolumeOwner, owner_of
@@ -19,7 +17,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.drivers.place import is_reached
 from swarm.plan.drivers.steps import users
 
-SHARED: Final = (Sharing.ALL, Sharing.READONLY)
+SHARED = (Sharing.ALL, Sharing.READONLY)
 
 
 def given(view: StoreView, group: str) -> list[DriverVolume]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final
 
 from swarm.model.driver_volumes import Claim, DriverTrouble, DriverVolume, owner_of
 from swarm.model.ids import NodeId
@@ -17,8 +16,8 @@ from swarm.model.store.view import StoreView
 from swarm.plan.drivers.steps import description_of, users
 from swarm.plan.volumes.homes import Stay
 
-WITHOUT: Final = "cannot have its volume"
-NODES_MAX: Final = 3
+WITHOUT = "cannot have its volume"
+NODES_MAX = 3
 """Nodes that are named in one text."""
 
 

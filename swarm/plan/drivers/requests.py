@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from swarm.model.driver_volumes import Claim, DriverVolume
 from swarm.model.specs import DriverVolumeSpec, Topology
 from swarm.model.states import ClaimStep, Sharing, VolumeScope
 from swarm.plan.drivers.steps import Answer
 
-NAME_PREFIX: Final = "swarm-"
+NAME_PREFIX = "swarm-"
 SINGLE_WRITER, SINGLE_READER, MULTI_READER, MULTI_ONE_WRITER, MULTI_WRITER = 1, 2, 3, 4, 5
 """Access modes."""
-_MODES: Final = {
+_MODES = {
     (VolumeScope.SINGLE, True): SINGLE_READER,
     (VolumeScope.SINGLE, False): SINGLE_WRITER,
     (VolumeScope.MULTI, True): MULTI_READER,

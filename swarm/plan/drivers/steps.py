@@ -11,7 +11,6 @@ for a volume, and one node makes it. While that node may still make it, nobody m
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final
 
 from attrs import evolve, field, frozen
 
@@ -25,17 +24,17 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.fencing import is_fenced
 
-CALL_S: Final = 60.0
+CALL_S = 60.0
 """Seconds that a driver has for a call."""
-AGAIN_S: Final = 1.0
+AGAIN_S = 1.0
 """First pause before a call is repeated. It doubles each time."""
-AGAIN_S_MAX: Final = 60.0
-HOPELESS: Final = frozenset({"INVALID_ARGUMENT", "ALREADY_EXISTS", "OUT_OF_RANGE", "UNIMPLEMENTED"})
+AGAIN_S_MAX = 60.0
+HOPELESS = frozenset({"INVALID_ARGUMENT", "ALREADY_EXISTS", "OUT_OF_RANGE", "UNIMPLEMENTED"})
 """Codes that only a changed volume or driver helps against."""
-HOPELESS_S: Final = 600.0
-UNCERTAIN: Final = frozenset({"CANCELLED", "UNKNOWN", "DEADLINE_EXCEEDED", "ABORTED", "INTERNAL", "UNAVAILABLE"})
+HOPELESS_S = 600.0
+UNCERTAIN = frozenset({"CANCELLED", "UNKNOWN", "DEADLINE_EXCEEDED", "ABORTED", "INTERNAL", "UNAVAILABLE"})
 """Codes after which the call may have had its effect."""
-AWAY: Final = (NodeState.DOWN, NodeState.DISCONNECTED)
+AWAY = (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
 @frozen

@@ -7,7 +7,6 @@ its own tasks comes from.
 from __future__ import annotations
 
 import json
-from typing import Final
 
 from attrs import asdict, field, frozen
 
@@ -18,14 +17,14 @@ from swarm.model.specs import ContainerSpec
 from swarm.model.states import FileKind, Role
 from swarm.model.store.view import StoreView
 
-PREFIX: Final = "registry."
-LABEL: Final = "swarm.registry"
+PREFIX = "registry."
+LABEL = "swarm.registry"
 """On the secret: the registry's HOST[:PORT]."""
-DOCKER_HUB: Final = "docker.io"
-_HUB_NAMES: Final = frozenset({"", DOCKER_HUB, "index.docker.io", "registry-1.docker.io"})
-RENEW_S: Final = 4 * 3600.0
+DOCKER_HUB = "docker.io"
+_HUB_NAMES = frozenset({"", DOCKER_HUB, "index.docker.io", "registry-1.docker.io"})
+RENEW_S = 4 * 3600.0
 """Age at which a login with a command is renewed. Tokens of cloud registries live for twelve hours."""
-FAILED_S: Final = 60.0
+FAILED_S = 60.0
 """Until the next attempt after a failed one."""
 
 

@@ -12,22 +12,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
-from typing import Final
 
 from attrs import frozen
 
-DOCKER_USER: Final = "DOCKER-USER"
+DOCKER_USER = "DOCKER-USER"
 """Docker's chain for the rules of the machine's owner, before its own, which refuse what they do not know. So ours are
 the last ones there."""
-_REFUSALS: Final = frozenset({"DROP", "REJECT"})
-_PASSED: Final = frozenset({"", "LOG", "NFLOG", "MARK", "CONNMARK", "SET"})
+_REFUSALS = frozenset({"DROP", "REJECT"})
+_PASSED = frozenset({"", "LOG", "NFLOG", "MARK", "CONNMARK", "SET"})
 """Targets after which a packet meets the next rule."""
-_RULE: Final = re.compile(r"-A (\S+)(.*?)(?: -([jg]) (\S+).*)?")
-_COMMENT: Final = re.compile(r' -m comment --comment (?:"(?:[^"\\]|\\.)*"|\S+)')
-_POLICY: Final = re.compile(r":(\S+) (\S+).*")
-_NONE: Final = "-"
+_RULE = re.compile(r"-A (\S+)(.*?)(?: -([jg]) (\S+).*)?")
+_COMMENT = re.compile(r' -m comment --comment (?:"(?:[^"\\]|\\.)*"|\S+)')
+_POLICY = re.compile(r":(\S+) (\S+).*")
+_NONE = "-"
 """The policy of a chain that others jump to."""
-_EVERYBODY: Final = re.compile(r"(?: ! -i lo| -m (?:conntrack --ct|state --)state (?:\w+,)*NEW(?:,\w+)*)*")
+_EVERYBODY = re.compile(r"(?: ! -i lo| -m (?:conntrack --ct|state --)state (?:\w+,)*NEW(?:,\w+)*)*")
 """Conditions that the first packet of every client on another machine meets."""
 
 

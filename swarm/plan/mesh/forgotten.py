@@ -6,7 +6,6 @@ The kernel sends each flow to the task that its first packet went to, whatever t
 from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
-from typing import Final
 
 from attrs import frozen
 
@@ -15,8 +14,8 @@ from swarm.model.ids import NodeNumber
 from swarm.model.states import Protocol
 from swarm.plan.mesh.content import Content, Map
 
-ALL_DATAGRAMS: Final = -1
-HERE: Final = ""
+ALL_DATAGRAMS = -1
+HERE = ""
 """Stands for all of the machine's own addresses, other than those on the mesh."""
 
 

@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
-from typing import Final
 
 from swarm.model.addresses.mesh import KIND_MASK, PICKED, TABLE
 
-DOCKER_TABLE: Final = "docker-bridges"
+DOCKER_TABLE = "docker-bridges"
 """The engine's table, in the family `ip`. No other table can let packets into its bridges."""
-_NOTE: Final = "published ports of swarm"
-_FORWARD: Final = re.compile(r"\tchain (\S+) \{ # handle \d+\n\t\ttype filter hook forward [^\n]*\n((?:\t\t[^\n]*\n)*)")
-_OURS: Final = re.compile(rf'comment "{_NOTE}" # handle (\d+)')
+_NOTE = "published ports of swarm"
+_FORWARD = re.compile(r"\tchain (\S+) \{ # handle \d+\n\t\ttype filter hook forward [^\n]*\n((?:\t\t[^\n]*\n)*)")
+_OURS = re.compile(rf'comment "{_NOTE}" # handle (\d+)')
 
 
 def ipv6_rules(ports: Collection[str]) -> str:

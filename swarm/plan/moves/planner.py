@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
 from attrs import frozen
 
@@ -17,7 +16,7 @@ from swarm.plan.aside import about
 from swarm.plan.base import Plan
 from swarm.plan.moves.moves import begun, moves_from, next_step
 
-DRAINED: Final = "*"
+DRAINED = "*"
 """The key for all drained nodes. No volume has this name."""
 
 

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Final
 
-READS_SEEN: Final = 3
+READS_SEEN = 3
 """Reads that show a rhythm. People who type commands and scripts that wait for something have none."""
-PERIOD_S_MIN: Final = 0.5
-PERIOD_S_MAX: Final = 16.0
+PERIOD_S_MIN = 0.5
+PERIOD_S_MAX = 16.0
 """Traefik reads every 15 s unless `refreshSeconds` says otherwise."""
-JITTER: Final = 1.5
+JITTER = 1.5
 """How much longer one interval may be than another."""
 
 

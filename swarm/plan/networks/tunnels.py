@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
 
 from attrs import field, frozen
 
@@ -24,14 +23,14 @@ from swarm.model.addresses.tunnels import addresses_of, device_of, port_of
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.specs import TunnelKey
 
-FRESH_S: Final = 210.0
+FRESH_S = 210.0
 """Seconds since the last handshake after which a key counts as unreachable. While both nodes are up, there is a
 handshake every two minutes, with the next packet; keepalive packets are sent every 25 s."""
-JUMP_S_MIN: Final = 5.0
+JUMP_S_MIN = 5.0
 """Smaller corrections of the clock (in seconds) are ignored."""
-QUIET_S: Final = 10.0
+QUIET_S = 10.0
 """Seconds without a packet after which the old device counts as unused."""
-DATA_BYTES_MIN: Final = 112
+DATA_BYTES_MIN = 112
 """Size of the shortest encrypted packet that carries a frame. A keepalive packet has 32 bytes."""
 
 

@@ -9,14 +9,12 @@ ends when its restarted machine resets the old connection, or at the latest by i
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import define, field
 
 from swarm.model.ids import NodeId
 
-PROOF_HEARTBEATS: Final = 2
-COPIES_MAX: Final = 16
+PROOF_HEARTBEATS = 2
+COPIES_MAX = 16
 """Lives remembered per node. Further machines with the same state are refused too, only later."""
 
 

@@ -9,7 +9,6 @@ whoever leads, and whatever the clocks on the wall say.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, Task
@@ -17,16 +16,16 @@ from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.patience import patience_s
 
-LEASE_S: Final = 15.0
+LEASE_S = 15.0
 """Seconds that a task runs on without an answer of the managers."""
-RENEW_S: Final = 5.0
+RENEW_S = 5.0
 """Seconds between two requests."""
-KILL_S: Final = 5.0
+KILL_S = 5.0
 """Seconds that the kill may take."""
-CLOCKS: Final = 1.1
+CLOCKS = 1.1
 """Clocks of machines may run apart by a tenth."""
-SUCCESSOR_AFTER_S: Final = CLOCKS * (LEASE_S + KILL_S)
-AWAY: Final = (NodeState.DOWN, NodeState.DISCONNECTED)
+SUCCESSOR_AFTER_S = CLOCKS * (LEASE_S + KILL_S)
+AWAY = (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
 class Leases:

@@ -7,7 +7,6 @@ the plugin or the reason, never both. The scheduler places by plugins; `svc why`
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from attrs import evolve
 
@@ -15,13 +14,13 @@ from swarm.model.addresses.mesh import MESH_PLUGIN
 from swarm.model.addresses.networks import NETWORK_PLUGIN
 from swarm.model.specs import NodeDescription
 
-NOT_ROOT: Final = "the node does not run as root"
-ENGINE_ELSEWHERE: Final = "the Docker Engine has its own network, like a rootless engine or one in a virtual machine"
-ENGINE_REMOTE: Final = "the Docker Engine may run on another machine"
-ENGINE_PODMAN: Final = "Podman removes a network's bridge while no container uses it; a Docker Engine keeps it"
-CHOSEN: Final = frozenset({NOT_ROOT, ENGINE_ELSEWHERE, ENGINE_REMOTE, ENGINE_PODMAN})
+NOT_ROOT = "the node does not run as root"
+ENGINE_ELSEWHERE = "the Docker Engine has its own network, like a rootless engine or one in a virtual machine"
+ENGINE_REMOTE = "the Docker Engine may run on another machine"
+ENGINE_PODMAN = "Podman removes a network's bridge while no container uses it; a Docker Engine keeps it"
+CHOSEN = frozenset({NOT_ROOT, ENGINE_ELSEWHERE, ENGINE_REMOTE, ENGINE_PODMAN})
 """Reasons that belong to the way in which somebody set up the node. All others are faults."""
-_IN_WORDS: Final = {MESH_PLUGIN: "ports that are published on every node", NETWORK_PLUGIN: "networks of the cluster"}
+_IN_WORDS = {MESH_PLUGIN: "ports that are published on every node", NETWORK_PLUGIN: "networks of the cluster"}
 
 
 def offering(description: NodeDescription, plugin: tuple[str, str], why_not: str) -> NodeDescription:

@@ -8,7 +8,6 @@ that depend on it.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
 from attrs import define, evolve, field
 
@@ -21,7 +20,7 @@ from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 
-KEY: Final = "root"
+KEY = "root"
 """The only key: there is one root."""
 
 

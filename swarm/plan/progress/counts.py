@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Final
 
 from attrs import frozen
 
@@ -15,7 +14,7 @@ from swarm.model.specs import Global, Replicated, ReplicatedJob
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
 
-FAILING_S: Final = 60.0
+FAILING_S = 60.0
 """Seconds within which a second failure in one slot means that a service keeps failing."""
 
 

@@ -8,7 +8,6 @@ three heartbeats, or later if the leader is lost too. Without a quorum they deci
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
 
 from attrs import evolve, frozen
 
@@ -36,14 +35,14 @@ from swarm.plan.progress.preview import PLANNERS, copied
 from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.slices import Slices
 
-ROUNDS_MAX: Final = 2_000
+ROUNDS_MAX = 2_000
 """Decisions followed by what the nodes do. A drain of a full node needs some ten."""
-SETTLING_S: Final = 600.0
+SETTLING_S = 600.0
 """How long to go on after the last machine was given up: restart delays and waiting services are over by then."""
-START_S_MAX: Final = 600.0
+START_S_MAX = 600.0
 """A longer start of an earlier task says nothing: it waited for something."""
-NO_QUORUM: Final = "the managers have no quorum, so nobody replaces it"
-SLICE: Final = 500
+NO_QUORUM = "the managers have no quorum, so nobody replaces it"
+SLICE = 500
 
 
 @frozen

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from math import ceil
-from typing import Final
 
 from attrs import evolve, frozen
 
@@ -101,7 +100,7 @@ def dump_of(view: StoreView) -> list[StoreObject]:
 
 
 # --- the rehearsal -------------------------------------------------------------------------------------------------
-PLANNERS: Final = (ReplicatedPlanner, GlobalPlanner, JobsPlanner, Scheduler, OrderPlanner)
+PLANNERS = (ReplicatedPlanner, GlobalPlanner, JobsPlanner, Scheduler, OrderPlanner)
 """Those that decide which tasks run, and where."""
 
 

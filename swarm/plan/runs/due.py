@@ -10,20 +10,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
-from typing import Final
 from zoneinfo import ZoneInfo
 
 from swarm.model.crontab import Times, times_of
 from swarm.model.ids import Instant
 from swarm.model.specs import Schedule
 
-DAYS_MAX: Final = 366 * 40
+DAYS_MAX = 366 * 40
 """Days in which a schedule has to be due: a 29th of February that is a Sunday comes every 28 years, and once after 40."""
-FOLD_H_MAX: Final = 3
+FOLD_H_MAX = 3
 """Hours that clocks may go back at most."""
-LAST: Final = datetime(9998, 1, 1, tzinfo=UTC).timestamp()
-_HOUR_S: Final = 3600
-_WINDOWS_S: Final = (_HOUR_S, 24 * _HOUR_S, 32 * 24 * _HOUR_S, 367 * 24 * _HOUR_S)
+LAST = datetime(9998, 1, 1, tzinfo=UTC).timestamp()
+_HOUR_S = 3600
+_WINDOWS_S = (_HOUR_S, 24 * _HOUR_S, 32 * 24 * _HOUR_S, 367 * 24 * _HOUR_S)
 """A schedule that is due often is due within the first of these, so that few moments are looked at."""
 
 

@@ -7,7 +7,6 @@ other node for it; without a placed companion, the task waits. If the task has l
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
 from swarm.model.ids import NodeId, Slot
 from swarm.model.mounts import driver_volumes, local_volumes, volume_names
@@ -18,7 +17,7 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.volumes.homes import Stay, node_of
 
-WRONG_NODE: Final = "would have another network"
+WRONG_NODE = "would have another network"
 
 
 def companion_of(spec: ServiceSpec) -> str:

@@ -11,7 +11,7 @@ say it. So two new services that share a volume meet on one node, whichever is p
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from attrs import evolve, frozen
 
@@ -25,8 +25,8 @@ from swarm.model.store.view import StoreView
 
 Places: TypeAlias = "dict[NodeId, str]"
 """Nodes with a volume's data, and their names at that time."""
-_OF_SLOT: Final = ".Slot"
-_NAMED_MAX: Final = 5
+_OF_SLOT = ".Slot"
+_NAMED_MAX = 5
 
 
 @frozen

@@ -11,7 +11,6 @@ import struct
 from collections.abc import Collection
 from contextlib import suppress
 from ipaddress import IPv4Interface
-from typing import Final
 
 import trio
 
@@ -19,13 +18,13 @@ from swarm.model.addresses.networks import bridge_name, place_of
 from swarm.model.ids import NodeNumber
 from swarm.model.objects import Network
 
-ANSWER_S: Final = 1.0
+ANSWER_S = 1.0
 """For all answers."""
-ROUNDS: Final = 3
+ROUNDS = 3
 """Unanswered requests are repeated, since a datagram may be lost."""
-_ARP: Final = 0x0806
+_ARP = 0x0806
 _ETHERNET, _IPV4, _REQUEST, _ANSWER = 1, 0x0800, 1, 2
-_PACKET: Final = struct.Struct("!HHBBH6s4s6s4s")
+_PACKET = struct.Struct("!HHBBH6s4s6s4s")
 _EVERYONE, _NOBODY = b"\xff" * 6, bytes(6)
 _ADDRESS, _MASK = 0x8915, 0x891B
 """Linux: SIOCGIFADDR and SIOCGIFNETMASK."""

@@ -9,10 +9,9 @@ from __future__ import annotations
 import os
 import socket
 import struct
-from typing import Final
 
-_CREDENTIALS: Final = struct.Struct("3i")
-_PREFIX: Final = "\0swarm-"
+_CREDENTIALS = struct.Struct("3i")
+_PREFIX = "\0swarm-"
 
 
 class DescriptorInbox:

@@ -10,27 +10,26 @@ import socket
 import struct
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import Final
 
 import trio
 
-CONNECT_S: Final = 3.5
+CONNECT_S = 3.5
 """Lets the kernel repeat a lost first packet twice."""
-NO_ANSWER: Final = "no answer"
-ANSWER_S: Final = 1.5
+NO_ANSWER = "no answer"
+ANSWER_S = 1.5
 """For all answers. Between the machines of a cluster, they take milliseconds."""
-ROUNDS: Final = 3
+ROUNDS = 3
 """A single lost packet says nothing about the way."""
-PACKET_BYTES_MAX: Final = 2048
-BURST: Final = 50
+PACKET_BYTES_MAX = 2048
+BURST = 50
 """Requests between two pauses, so that no queue on the way overflows."""
-BURST_S: Final = 0.01
-_HEADERS_BYTES: Final = 28
+BURST_S = 0.01
+_HEADERS_BYTES = 28
 """IPv4 and ICMP."""
 _REQUEST, _ANSWER = 8, 0
 _MTU_DISCOVER, _WHOLE = 10, 3
 """Linux: IP_MTU_DISCOVER and IP_PMTUDISC_PROBE. The packet may not be split, whatever is known of the way."""
-_HEADER: Final = struct.Struct("!BBHHH")
+_HEADER = struct.Struct("!BBHHH")
 
 
 async def why_no_connection(host: str, port: int) -> str:

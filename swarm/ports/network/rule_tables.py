@@ -4,7 +4,6 @@ removed some."""
 from __future__ import annotations
 
 import socket
-from typing import Final
 
 from attrs import frozen
 
@@ -13,7 +12,7 @@ from swarm.ports.network.netlink import TABLES, NetlinkMessage, attributes, text
 
 _GET_RULES, _GET_ELEMENTS = TABLES << 8 | 7, TABLES << 8 | 13
 _TABLE, _SET, _ELEMENTS = 1, 2, 3
-_FAMILIES: Final = {"inet": 1, "ip": socket.AF_INET, "bridge": socket.AF_BRIDGE, "ip6": socket.AF_INET6}
+_FAMILIES = {"inet": 1, "ip": socket.AF_INET, "bridge": socket.AF_BRIDGE, "ip6": socket.AF_INET6}
 
 
 @frozen

@@ -6,16 +6,15 @@ import socket
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
 
 from attrs import define, field
 
 from swarm.ports.clock import monotonic_seconds
 
-PAUSE_S: Final = 0.1
-ANSWER_S: Final = 2.0
+PAUSE_S = 0.1
+ANSWER_S = 2.0
 """A slower answer counts as a failure."""
-_REQUEST: Final = "GET / HTTP/1.0\r\nHost: {host}\r\nUser-Agent: swarm drill\r\n\r\n"
+_REQUEST = "GET / HTTP/1.0\r\nHost: {host}\r\nUser-Agent: swarm drill\r\n\r\n"
 
 
 @define

@@ -12,7 +12,6 @@ import struct
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import groupby
-from typing import Final
 
 from swarm.model.addresses.mesh import TABLE
 from swarm.model.addresses.networks_ipv6 import is_ipv6
@@ -23,11 +22,11 @@ from swarm.ports.network import netlink
 from swarm.ports.network.netlink import TABLES, NetlinkMessage, nested, number, text
 from swarm.ports.network.tools import run_tool
 
-DIRECT_MAX: Final = 200
+DIRECT_MAX = 200
 """Elements that are changed directly. The kernel takes at most 64 KiB for those of one map."""
 _ADD, _DELETE = TABLES << 8 | 12, TABLES << 8 | 14
-_GOTO: Final = -4
-_PROTOCOLS: Final = {
+_GOTO = -4
+_PROTOCOLS = {
     Protocol.TCP.value: socket.IPPROTO_TCP,
     Protocol.UDP.value: socket.IPPROTO_UDP,
     Protocol.SCTP.value: socket.IPPROTO_SCTP,
@@ -57,7 +56,7 @@ def _verdict(value: str) -> bytes:
 
 
 _Parts = tuple[Callable[[str], bytes], ...]
-_KEYS: Final[Mapping[Map, _Parts]] = {
+_KEYS: Mapping[Map, _Parts] = {
     Map.PORTS: (_protocol, _port),
     Map.HERE: (_protocol, _port),
     Map.ADDRESSES: (_protocol, _port, _mark),
@@ -68,7 +67,7 @@ _KEYS: Final[Mapping[Map, _Parts]] = {
     Map.MEMBERS: (_address, _mark),
     Map.SELVES: (_address, _address),
 }
-_VALUES: Final[Mapping[Map, _Parts]] = {
+_VALUES: Mapping[Map, _Parts] = {
     Map.ADDRESSES: (socket.inet_aton,),
     Map.TARGETS: (_port,),
     Map.GATEWAYS: (_mark,),

@@ -9,12 +9,11 @@ table has no effect on any packet. Needs Linux 5.12 and root.
 from __future__ import annotations
 
 import socket
-from typing import Final
 
 from swarm.ports.network import netlink
 from swarm.ports.network.netlink import TABLES, NetlinkMessage, nested, number, text
 
-TABLE: Final = "swarm-hold"
+TABLE = "swarm-hold"
 """The table's name, as `nft list ruleset` shows it."""
 _NEW_TABLE, _NEW_CHAIN, _NEW_RULE = TABLES << 8, TABLES << 8 | 3, TABLES << 8 | 6
 _IS_OWNED = 2

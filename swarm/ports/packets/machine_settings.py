@@ -8,7 +8,6 @@ survives a reload of the firewall. The table's rule keeps a machine that was not
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
 
 from swarm.model.addresses.mesh import DEVICE
 from swarm.ports.network import netlink
@@ -18,9 +17,9 @@ from swarm.ports.network.rule_tables import RuleTable
 from swarm.ports.network.tools import run_tool, write_setting
 from swarm.ports.storage import disk
 
-_TABLE: Final = "swarm-machine"
-_SWITCHES: Final = {"forwarding": "net/ipv4/ip_forward", "localnet": "net/ipv4/conf/all/route_localnet"}
-_STRANGERS: Final = 'meta iifkind != "bridge" ct state new ct status & dnat == 0 drop;'
+_TABLE = "swarm-machine"
+_SWITCHES = {"forwarding": "net/ipv4/ip_forward", "localnet": "net/ipv4/conf/all/route_localnet"}
+_STRANGERS = 'meta iifkind != "bridge" ct state new ct status & dnat == 0 drop;'
 
 
 async def found_off() -> frozenset[str]:

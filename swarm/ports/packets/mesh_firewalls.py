@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 import socket
 from collections.abc import Set as AbstractSet
-from typing import Final
 
 from swarm.model.addresses.mesh import DEVICE, KIND_MASK, PICKED, TABLE, TUNNEL_DEVICES
 from swarm.plan.mesh.admitted import DOCKER_USER, Admission
@@ -19,13 +18,13 @@ from swarm.ports.network.machine_net import has_ipv6
 from swarm.ports.network.tools import run_tool
 from swarm.ports.packets.other_firewalls import OtherFirewalls
 
-_PUBLISHED: Final = f"-m mark --mark {PICKED:#x}/{KIND_MASK:#x}"
+_PUBLISHED = f"-m mark --mark {PICKED:#x}/{KIND_MASK:#x}"
 """Matches the first packet of a flow to a published port, after a task was picked."""
-_PASSING: Final = (f"-i {DEVICE}", f"-o {DEVICE}", _PUBLISHED)
-_TUNNELS: Final = rf"-i {TUNNEL_DEVICES[0][:-1]}\+ -p udp -m udp --dport \d+"
+_PASSING = (f"-i {DEVICE}", f"-o {DEVICE}", _PUBLISHED)
+_TUNNELS = rf"-i {TUNNEL_DEVICES[0][:-1]}\+ -p udp -m udp --dport \d+"
 """Added by version 0.1.0. The subsystem `tunnel` lets these packets pass."""
-_OWN: Final = "|".join([*map(re.escape, _PASSING), _TUNNELS])
-_WANTED: Final = {
+_OWN = "|".join([*map(re.escape, _PASSING), _TUNNELS])
+_WANTED = {
     Family.IPV4: [
         *(Admission(chain, packets) for chain in (DOCKER_USER, "FORWARD") for packets in _PASSING),
         Admission("INPUT", _PUBLISHED),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import trio
 
@@ -20,11 +20,11 @@ from swarm.ports.network.tools import path_of, run_tool
 from swarm.ports.storage.disk import read_bytes
 
 Admissions: TypeAlias = Mapping[Family, Collection[Admission]]
-LOOKS: Final = 6
+LOOKS = 6
 """Every sixth call reads the rules where the older iptables has some, since the kernel does not tell of its changes."""
 
 
-_CHANGING: Final = trio.Lock()
+_CHANGING = trio.Lock()
 """Held from reading the rules until they are changed, since places are counted."""
 
 

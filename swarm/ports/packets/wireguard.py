@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network
 from itertools import islice
-from typing import Final, Protocol
+from typing import Protocol
 
 import trio
 
@@ -29,27 +29,27 @@ from swarm.ports.network.sockets import OpenSocket, open_datagram_socket
 from swarm.ports.network.tools import LinkError, path_of, run_tool, start_tool, understood
 from swarm.ports.packets.other_firewalls import OtherFirewalls
 
-TABLE: Final = "swarm-tunnel"
+TABLE = "swarm-tunnel"
 """The `inet` table of nftables that lets only networks' packets through the tunnels."""
-USER_SPACE: Final = "wireguard-go"
-KEEPALIVE_S: Final = 25
+USER_SPACE = "wireguard-go"
+KEEPALIVE_S = 25
 """Seconds between keepalive packets, for firewalls that forget idle flows. The first one is sent at once, so this also
 tries a new key."""
-START_S_MAX: Final = 5.0
+START_S_MAX = 5.0
 """Longest time for `wireguard-go` to create its device."""
-_TUNNEL_PARTS: Final = (IPv4Network((int(NODES[0]), 24)), IPv4Network((int(NODES[255 * 256]), 24)))
+_TUNNEL_PARTS = (IPv4Network((int(NODES[0]), 24)), IPv4Network((int(NODES[255 * 256]), 24)))
 """All addresses in the tunnels."""
-_ROUTES: Final = 142
+_ROUTES = 142
 """Marks our routes (`proto`), so that all of a removed peer's can be found."""
-_LAST_METRIC: Final = 2**32 - 1
-_PEERS_AT_ONCE: Final = 100
+_LAST_METRIC = 2**32 - 1
+_PEERS_AT_ONCE = 100
 """Peers in one call of `wg`, which takes them as arguments."""
-_ADMITTED: Final = Admission("INPUT", f"-i {TUNNEL_DEVICES[0][:-1]}+", is_first=True)
+_ADMITTED = Admission("INPUT", f"-i {TUNNEL_DEVICES[0][:-1]}+", is_first=True)
 """What comes out of the tunnels. `guard` decides what may."""
-_ECHO: Final = b"swarm"
-ANSWER_S: Final = 0.5
+_ECHO = b"swarm"
+ANSWER_S = 0.5
 """Longest time for an answer from another node. A node that takes longer is asked again."""
-_LOOSE: Final = 2
+_LOOSE = 2
 """For `rp_filter`: while a key is replaced, packets may arrive through another device than they leave through."""
 
 

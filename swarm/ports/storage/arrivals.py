@@ -11,14 +11,13 @@ from __future__ import annotations
 import errno
 import os
 from pathlib import Path
-from typing import Final
 
 from swarm.ports.storage import disk
 from swarm.ports.storage.tree_copy import CopyBroken
 from swarm.ports.storage.tree_files import free_name, remove, resolved
 
-_INCOMING: Final = ".swarm-incoming"
-_REPLACED: Final = ".swarm-replaced"
+_INCOMING = ".swarm-incoming"
+_REPLACED = ".swarm-replaced"
 
 
 def begin(data: Path) -> Path:

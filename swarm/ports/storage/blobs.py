@@ -10,18 +10,17 @@ import hashlib
 import os
 from collections.abc import AsyncGenerator, Callable
 from pathlib import Path
-from typing import Final
 
 import trio
 
 from swarm.ports.storage import disk
 
-PART_BYTES: Final = 256 * 1024
-SPARE_BYTES: Final = 64 * 1024 * 1024
+PART_BYTES = 256 * 1024
+SPARE_BYTES = 64 * 1024 * 1024
 """What stays free on the disk, which the node's own log needs too."""
-ABANDONED_S: Final = 600.0
+ABANDONED_S = 600.0
 """An upload is deleted that has got nothing for so long."""
-UNKNOWN: Final = -1
+UNKNOWN = -1
 """The size or depth of a blob whose sender has not answered yet."""
 
 

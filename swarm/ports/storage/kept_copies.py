@@ -13,7 +13,7 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Final
+from typing import IO
 
 from attrs import define, field
 
@@ -21,16 +21,16 @@ from swarm.ports.storage import disk
 from swarm.ports.storage.tree_copy import PART_BYTES, CopyBroken, Sender
 from swarm.ports.storage.tree_files import is_empty, link_tree, remove, sync, walk
 
-_COPY: Final = "_copy-"
-_PART: Final = "_part"
-_USED: Final = "_used-"
+_COPY = "_copy-"
+_PART = "_part"
+_USED = "_used-"
 """Marks that a copy has become the volume's data."""
-_ASIDE: Final = "_aside"
-_REPLACEABLE: Final = "_replaceable"
+_ASIDE = "_aside"
+_REPLACEABLE = "_replaceable"
 """Marks data that a move may overwrite. It has the ticket of the only move that may, or is empty."""
-_ORIGIN: Final = "_origin"
+_ORIGIN = "_origin"
 """Has a random name of the volume. It is deleted with the volume, so one that the engine makes anew gets another."""
-_SOURCE: Final = "_source"
+_SOURCE = "_source"
 """Has the host that the last copy came from, and the volume's origin there."""
 
 

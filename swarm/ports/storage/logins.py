@@ -10,7 +10,6 @@ import os
 import re
 import shutil
 from collections.abc import Sequence
-from typing import Final
 
 from attrs import field, frozen
 
@@ -19,7 +18,7 @@ from swarm.ports.storage import disk
 from swarm.ports.storage.home import CURRENT, HERE, chosen_context, contexts_path
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
+NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 _ABOUT, _CERTIFICATE, _KEY, _ROOT = "context.json", "certificate.pem", "key.pem", "root.pem"
 
 

@@ -10,9 +10,8 @@ import os
 import sqlite3
 from contextlib import closing
 from pathlib import Path
-from typing import Final
 
-READ_ERRORS: Final = (sqlite3.DatabaseError, UnicodeDecodeError)
+READ_ERRORS = (sqlite3.DatabaseError, UnicodeDecodeError)
 """What reading a file may raise. The second one stands for a message of SQLite that quotes damaged text."""
 
 

@@ -26,7 +26,7 @@ import time
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, Any
 
 from attrs import define, field, frozen
 from xxhash import xxh3_128_digest as digest_of
@@ -34,23 +34,23 @@ from xxhash import xxh3_128_digest as digest_of
 from swarm.ports.storage import tree_files
 from swarm.ports.storage.tree_files import Found, remove, walk
 
-BLOCK_BYTES: Final = 8 << 10
+BLOCK_BYTES = 8 << 10
 """A page of PostgreSQL."""
-DIGEST_BYTES: Final = 16
-PART_BYTES: Final = 256 << 10
+DIGEST_BYTES = 16
+PART_BYTES = 256 << 10
 """The sender hands out its bytes in parts of about this size."""
-QUIET_BYTES: Final = 16 << 20
+QUIET_BYTES = 16 << 20
 """It also hands out a part when it has read so much: between two parts, callers end a pause or a wait that takes too long."""
-YOUNG_NS: Final = 1_000_000_000
+YOUNG_NS = 1_000_000_000
 """Changes less than this before a file was looked at may have the same times as later ones."""
-LINE_BYTES_MAX: Final = 1 << 20
-FILES_SYNCED_MAX: Final = 200
+LINE_BYTES_MAX = 1 << 20
+FILES_SYNCED_MAX = 200
 """If more have changed, the whole machine is flushed at once. That takes long where others write, and a service waits for the
 last pass."""
-CLONES_MAX: Final = 500
+CLONES_MAX = 500
 """Files that a pass of one moment keeps open."""
-_READ_BYTES: Final = 32 * BLOCK_BYTES
-_ZEROS: Final = digest_of(bytes(BLOCK_BYTES))
+_READ_BYTES = 32 * BLOCK_BYTES
+_ZEROS = digest_of(bytes(BLOCK_BYTES))
 
 
 class CopyBroken(Exception):

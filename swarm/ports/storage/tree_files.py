@@ -11,13 +11,13 @@ import stat
 from collections.abc import Generator, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Final
+from typing import IO
 
 from attrs import frozen
 
-_FICLONE: Final = 0x40049409
+_FICLONE = 0x40049409
 """ioctl_ficlone(2); Python has no name for it."""
-_PIECE_BYTES: Final = 64 << 10
+_PIECE_BYTES = 64 << 10
 """So many zeros in a row stay a hole when a file is duplicated."""
 
 

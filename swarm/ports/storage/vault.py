@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from attrs import evolve, field, frozen
 
@@ -23,11 +23,11 @@ from swarm.ports.storage.files import Files, StateDirError, parse_json
 from swarm.ports.storage.seal import DATA_KEY_BYTES, SALT_BYTES, SealBroken, Sealer
 from swarm.runtime.errors import ErrorCode
 
-LOCK_FILE: Final = "pki/lock.json"
-SECRET_FILES: Final = ("pki/node.pem", "raft/data.key", "pki/tunnel.json", "pki/join.json", "pki/founding.json")
-SEALED: Final = b"swarm sealed file\n"
+LOCK_FILE = "pki/lock.json"
+SECRET_FILES = ("pki/node.pem", "raft/data.key", "pki/tunnel.json", "pki/join.json", "pki/founding.json")
+SEALED = b"swarm sealed file\n"
 """The beginning of a sealed file. No secret file begins like that otherwise."""
-_PLACE: Final = b"file keys"
+_PLACE = b"file keys"
 
 
 @frozen

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 from urllib.parse import quote, unquote
 
 from attrs import frozen
@@ -19,9 +19,9 @@ from swarm.csi.errors import CallError
 from swarm.ports.storage import disk
 from swarm.ports.storage.paths import MOUNTS, SOCKETS
 
-_SUFFIX: Final = ".sock"
-_MODE: Final = 0o750
-_NAME_BYTES_MAX: Final = 255
+_SUFFIX = ".sock"
+_MODE = 0o750
+_NAME_BYTES_MAX = 255
 
 
 @frozen

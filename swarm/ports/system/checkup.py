@@ -6,7 +6,6 @@ import os
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.doctor.machine import PACKAGES
@@ -16,10 +15,10 @@ from swarm.ports.network.tools import path_of
 from swarm.ports.storage import disk
 from swarm.ports.system.kernel_tables import has_mesh, joined_networks, kernel_tables, wrong_settings
 
-FLUSHES: Final = 5
+FLUSHES = 5
 """Few enough not to delay the Raft log, which is on the same disk."""
-FLUSHED_BYTES: Final = 4096
-FLUSH_FILE: Final = "doctor.try"
+FLUSHED_BYTES = 4096
+FLUSH_FILE = "doctor.try"
 
 
 def check_machine(directory: Path) -> MachineFacts:

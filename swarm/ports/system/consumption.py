@@ -5,24 +5,23 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable
-from typing import Final
 
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
 from swarm.ports.system.cgroups import TaskGroups
 from swarm.ports.system.processes import ProcessId
 
-TICKS: Final = os.sysconf("SC_CLK_TCK")
+TICKS = os.sysconf("SC_CLK_TCK")
 """Units of processes' times in a second."""
-_TIMES: Final = slice(11, 15)
+_TIMES = slice(11, 15)
 """utime, stime, cutime and cstime in /proc/PID/stat, counted from the field after the program's name. The last two are those
 of ended children."""
-_CPU_TIMES: Final = (
+_CPU_TIMES = (
     ("cpu.stat", re.compile(rb"^usage_usec (\d+)", re.MULTILINE), 1e6),
     ("cpuacct.usage", re.compile(rb"(\d+)"), 1e9),
 )
 """Of versions 2 and 1: file, number, and units in a second."""
-_MEMORY: Final = (
+_MEMORY = (
     ("memory.current", rb"^inactive_file (\d+)"),
     ("memory.usage_in_bytes", rb"^total_inactive_file (\d+)"),
 )

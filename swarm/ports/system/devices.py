@@ -8,18 +8,18 @@ import subprocess
 from collections.abc import Iterable, Iterator
 from glob import glob
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import yaml
 
 from swarm.ports.network.tools import path_of
 
-CDI_DIRECTORIES: Final = ("/etc/cdi", "/var/run/cdi")
+CDI_DIRECTORIES = ("/etc/cdi", "/var/run/cdi")
 """Those of the Container Device Interface: each file lists a maker's devices."""
-ANSWER_S: Final = 10.0
+ANSWER_S = 10.0
 """The first question to a driver takes seconds."""
-_UUID: Final = re.compile(r"\(UUID: (GPU-[0-9a-fA-F-]+)\)")
-_DEVICES: Final = ("/dev/ttyUSB*", "/dev/ttyACM*", "/dev/dri", "/dev/dri/*", "/dev/kvm")
+_UUID = re.compile(r"\(UUID: (GPU-[0-9a-fA-F-]+)\)")
+_DEVICES = ("/dev/ttyUSB*", "/dev/ttyACM*", "/dev/dri", "/dev/dri/*", "/dev/kvm")
 
 
 def found_devices() -> tuple[str, ...]:

@@ -15,7 +15,6 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Final
 
 from attrs import define, frozen
 
@@ -23,20 +22,20 @@ from swarm.ports.system import processes
 from swarm.ports.system.newer_calls import checked, library
 from swarm.ports.system.processes import Spawn
 
-SHELL: Final = "/bin/sh"
-NAME: Final = "swarm-guard"
-TIMER_FD: Final = 3
-SCRIPT: Final = f'dd bs=8 count=1 <&{TIMER_FD} >/dev/null 2>&1; shift; exec "$@"'
+SHELL = "/bin/sh"
+NAME = "swarm-guard"
+TIMER_FD = 3
+SCRIPT = f'dd bs=8 count=1 <&{TIMER_FD} >/dev/null 2>&1; shift; exec "$@"'
 """A timer is read in units of eight bytes, which no shell does."""
-SINCE_BOOT: Final = time.CLOCK_BOOTTIME
-ABSOLUTE: Final = 1
+SINCE_BOOT = time.CLOCK_BOOTTIME
+ABSOLUTE = 1
 """`TFD_TIMER_ABSTIME`."""
-CLOSE_ON_EXEC: Final = os.O_CLOEXEC
+CLOSE_ON_EXEC = os.O_CLOEXEC
 
 # A task's processes have its variable, its limit of file locks (executors/process/badge.py), or its control group.
 # Supervising shells are left out: they write down how the task ended. It goes on for a while, since a daemon that stood
 # still may just be starting the task.
-KILLER: Final = """\
+KILLER = """\
 import os, resource, signal, sys, time
 variable, badge, group = sys.argv[1].encode(), int(sys.argv[2]), sys.argv[3].encode()
 def read(pid, name):

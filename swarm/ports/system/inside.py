@@ -10,19 +10,18 @@ import socket
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
 
 import trio
 
 from swarm.ports.network.dns_net import PORT
 from swarm.ports.system.newer_calls import enter_network
 
-ANSWER_S: Final = 3.0
-ANY_PORT: Final = 9
+ANSWER_S = 3.0
+ANY_PORT = 9
 """An address of a service leads to its tasks on all ports. Where none listens, the refusal shows that the way is open."""
-_HEADER: Final = struct.Struct("!HHHHHH")
-_ADDRESS: Final = struct.Struct("!HHLH")
-_RECURSION_WANTED: Final = 0x0100
+_HEADER = struct.Struct("!HHHHHH")
+_ADDRESS = struct.Struct("!HHLH")
+_RECURSION_WANTED = 0x0100
 _A, _INTERNET = 1, 1
 
 

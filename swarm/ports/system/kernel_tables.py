@@ -12,21 +12,20 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from swarm.model.addresses.mesh import DEVICE, TUNNEL_DEVICES
 from swarm.plan.doctor.facts import KernelSetting, KernelTable, TableName
 
-SPARE_WATCHERS: Final = 4
+SPARE_WATCHERS = 4
 """Watchers of files that are made and removed on trial, since the kernel does not tell how many a user has."""
-_WATCHER_CLOSED_AT_EXEC: Final = 0o2000000
-MANY_CONNECTIONS: Final = 0.5
+_WATCHER_CLOSED_AT_EXEC = 0o2000000
+MANY_CONNECTIONS = 0.5
 """Connections as a share of the ports for clients. With fewer, the ports cannot be used up, and are not counted."""
-CONNECTIONS_BYTES_MAX: Final = 16 << 20
+CONNECTIONS_BYTES_MAX = 16 << 20
 """Read of each list of connections: 100,000 of them."""
-_LISTENS: Final = ":0000"
+_LISTENS = ":0000"
 """The other end of a socket that has none."""
-_FORWARDED: Final = ("net/ipv4/ip_forward", "1")
+_FORWARDED = ("net/ipv4/ip_forward", "1")
 _STRICT, _LOOSE = "1", "2"
 """Of `rp_filter`. Strictly, packets that come from another way than their answer takes are dropped."""
 

@@ -18,17 +18,16 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from io import TextIOWrapper
-from typing import Final
 
 from swarm.ports.storage.disk import read_bytes
 
-STANDARD: Final = (0, 1, 2)
-_RIGHTS: Final = ("Uid", "Gid", "NoNewPrivs", "Seccomp", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb")
+STANDARD = (0, 1, 2)
+_RIGHTS = ("Uid", "Gid", "NoNewPrivs", "Seccomp", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb")
 """Lines of /proc/PID/status; see proc_pid_status(5)."""
-_GROUPS: Final = "Groups"
-_ARGUMENTS: Final = slice(45, 47)
+_GROUPS = "Groups"
+_ARGUMENTS = slice(45, 47)
 """`arg_start` and `arg_end` in /proc/PID/stat, counted from the field after the command's name."""
-_LABEL: Final = "attr/current"
+_LABEL = "attr/current"
 """Of SELinux, AppArmor and the like. It cannot be read where there is none."""
 
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-from typing import Final
 
-NOBODY: Final = 2**32 - 1
+NOBODY = 2**32 - 1
 """The login of a process that no login has started, such as a service's."""
 
 

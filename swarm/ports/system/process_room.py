@@ -6,15 +6,13 @@ The last of them are kept free, since without any the node could not even stop w
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import frozen
 
 from swarm.ports.storage import disk
 from swarm.ports.system.cgroups import Hierarchy
 
-SPARE_SHARE: Final = 0.1
-SPARE_MAX: Final = 500
+SPARE_SHARE = 0.1
+SPARE_MAX = 500
 """Kept free for the node, its health checks and a login: a tenth of the limit, and no more than these."""
 
 

@@ -15,7 +15,6 @@ import termios
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final
 
 import trio
 from attrs import define
@@ -31,11 +30,11 @@ from swarm.ports.system.processes import (
     stat,
 )
 
-PART_BYTES: Final = 64 * 1024
-END_S: Final = 3.0
+PART_BYTES = 64 * 1024
+END_S = 3.0
 """Seconds that processes have to end once they were told that their terminal is gone."""
-LOOK_S: Final = 0.02
-REST_S: Final = 0.2
+LOOK_S = 0.02
+REST_S = 0.2
 """Seconds to read what a program wrote just before its end. A process that it left behind may keep the output open."""
 
 

@@ -7,13 +7,12 @@ import threading
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from pathlib import Path
-from typing import Final
 
-BEGINS_S: Final = 0.3
+BEGINS_S = 0.3
 """So that the answer to whoever asked still leaves the machine."""
-SPARE_S: Final = 2.0
+SPARE_S = 2.0
 """After this, a second process lets them go on, in case that something has ended the first."""
-_SCRIPT: Final = """
+_SCRIPT = """
 (sleep "$2"; kill -CONT $3) 2>/dev/null &
 sleep "$0"; kill -STOP $3; sleep "$1"; kill -CONT $3
 """

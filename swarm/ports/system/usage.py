@@ -7,13 +7,12 @@ import re
 import resource
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
 
 from attrs import frozen
 
-_TICKS: Final = os.sysconf("SC_CLK_TCK")
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
-_BOOTED: Final = re.compile(r"^btime (\d+)$", re.MULTILINE)
+_TICKS = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_BOOTED = re.compile(r"^btime (\d+)$", re.MULTILINE)
 _STARTED, _PAGES = 19, 1
 """Places of the start in /proc/self/stat after the program's name, and of the resident pages in /proc/self/statm."""
 

@@ -15,11 +15,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from math import inf
-from typing import Final
 
 from attrs import asdict, evolve, frozen
 
-STEPS_MAX: Final = 2_000_000
+STEPS_MAX = 2_000_000
 """Most steps of the search in one register, about ten seconds.
 
 A history with distinct values needs a few per operation.

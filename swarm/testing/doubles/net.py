@@ -9,18 +9,17 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Final
 
 import trio
 
 from swarm.ca.identity import ANONYMOUS, Peer, PeerRole
 from swarm.ports.network.net import DialError, Listener, Transport, TransportClosed
 
-QUEUE_MESSAGES: Final = 16
+QUEUE_MESSAGES = 16
 """Messages in transit in one direction of a connection. Beyond that, the sender waits."""
-BACKLOG: Final = 128
+BACKLOG = 128
 """Connections that wait to be accepted. Beyond that, the dialler waits."""
-FIRST_PORT: Final = 40_000
+FIRST_PORT = 40_000
 """Ports for diallers, and in place of port 0, count up from here."""
 
 

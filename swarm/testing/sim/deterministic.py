@@ -19,18 +19,18 @@ from heapq import heappush
 from importlib import import_module
 from itertools import count
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
 from swarm.testing.sim.virtual_time import VirtualTime, call_at, loop, sleep, wake
 
-_run: Final[Any] = import_module("trio._core._run")
-_context: Final[Any] = _run.GLOBAL_RUN_CONTEXT
+_run: Any = import_module("trio._core._run")
+_context: Any = _run.GLOBAL_RUN_CONTEXT
 
 T = TypeVar("T")
 
-GARBAGE: Final = (20_000, 20, 100)
+GARBAGE = (20_000, 20, 100)
 """Thresholds of the garbage collector during a run. With Python's own, it takes a tenth of the time."""
 
 
@@ -43,7 +43,7 @@ class _Ordered(dict[Any, None]):
     remove = dict.__delitem__
 
 
-_numbers: Final = count()
+_numbers = count()
 
 
 def _make_status(self: Any, scope: Any, effectively_cancelled: bool = False, parent: Any = None) -> None:
@@ -82,7 +82,7 @@ def _enter_scope(self: Any) -> Any:
     return self
 
 
-_close_scope: Final = _run.CancelScope._close
+_close_scope = _run.CancelScope._close
 
 
 @trio.lowlevel.enable_ki_protection

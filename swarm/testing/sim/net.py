@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any
 
 import trio
 from attrs import define, field
@@ -22,11 +22,11 @@ from swarm.ports.network.net import DialError, Transport, TransportClosed
 from swarm.testing.sim.virtual_time import call_at
 from swarm.wire.local import LocalListener
 
-WINDOW_MESSAGES: Final = 64
+WINDOW_MESSAGES = 64
 """Messages in transit in one direction of a connection. Beyond that the sender waits, as for a full socket buffer."""
-BACKLOG: Final = 128
-FIRST_PORT: Final = 40_000
-SLOW_SHARE: Final = 0.02
+BACKLOG = 128
+FIRST_PORT = 40_000
+SLOW_SHARE = 0.02
 """Share of messages that take ten times as long."""
 
 

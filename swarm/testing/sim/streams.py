@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import errno
 import os
-from typing import Final
 
 import trio
 
@@ -18,7 +17,7 @@ from swarm.ports.network.net import TransportClosed
 from swarm.testing.sim.net import Life, Pipe, SimListener, SimNetwork
 from swarm.wire.websocket.streams import ByteStream
 
-TORN_SHARE: Final = 0.05
+TORN_SHARE = 0.05
 """Share of chunks that arrive in two pieces, as from a real kernel."""
 
 

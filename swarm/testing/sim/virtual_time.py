@@ -14,15 +14,15 @@ from importlib import import_module
 from itertools import count
 from math import inf
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any
 
 import trio
 
-_run: Final[Any] = import_module("trio._core._run")
-POLL_PASSES: Final = 1000
+_run: Any = import_module("trio._core._run")
+POLL_PASSES = 1000
 """Passes of the loop between two polls of the system, which are needed for Ctrl-C: some 50 ms."""
-_number: Final = attrgetter("_counter")
-_context: Final[Any] = _run.GLOBAL_RUN_CONTEXT
+_number = attrgetter("_counter")
+_context: Any = _run.GLOBAL_RUN_CONTEXT
 
 
 class VirtualTime(trio.abc.Clock):
@@ -68,7 +68,7 @@ def call_at(time: float, function: Callable[[], object]) -> None:
     heappush(clock.alarms, (time, next(clock.numbers), function))
 
 
-sleep_by_deadline: Final = trio.sleep
+sleep_by_deadline = trio.sleep
 
 
 async def sleep(seconds: float) -> None:
@@ -101,7 +101,7 @@ class _Nothing:
         """Returns None, like `outcome.Value(None)`, but any number of times."""
 
 
-_NOTHING: Final = _Nothing()
+_NOTHING = _Nothing()
 
 
 def wake(runner: Any, task: Any, next_send: Any = _NOTHING) -> None:

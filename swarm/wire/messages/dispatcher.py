@@ -6,7 +6,7 @@ a new session; running tasks are not affected. A node's identity always comes fr
 
 from __future__ import annotations
 
-from typing import ClassVar, Final, TypeAlias
+from typing import ClassVar, TypeAlias
 
 from attrs import field, frozen
 
@@ -20,10 +20,10 @@ from swarm.runtime.message import Request, Subscribe
 from swarm.wire.messages.usage import ToMeasure
 from swarm.wire.registry import NODES, At, Lane, wire_message
 
-COPY_DETAIL: Final = "copy_of"
+COPY_DETAIL = "copy_of"
 """Key in a refusal's details: where the node runs whose state the caller has a copy of."""
 
-MANAGER_DETAIL: Final = "manager:"
+MANAGER_DETAIL = "manager:"
 """Details of a refusal that begin so hold a manager's id, and its address as the value."""
 
 

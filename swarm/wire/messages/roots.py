@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import field, frozen
 
 from swarm.model.ids import Instant, NodeId
@@ -11,7 +9,7 @@ from swarm.model.states import NodeState
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import OPERATORS, At, wire_message
 
-GRACE_S: Final = 86400.0
+GRACE_S = 86400.0
 """Seconds for which absent nodes keep the old root, unless the operator says otherwise."""
 
 

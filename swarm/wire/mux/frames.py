@@ -9,63 +9,63 @@ forwarded without decoding its body. Nothing here keeps state; `mux.py` checks t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
 
 from swarm.ca.identity import Peer, PeerRole
 
-VERSION: Final = 1
+VERSION = 1
 """Both sides send their version in Hello; the newer side must speak the older version."""
 
-HELLO: Final = 0
-OPEN: Final = 1
-ITEM: Final = 2
-CREDIT: Final = 3
-END: Final = 4
-FAIL: Final = 5
-CANCEL: Final = 6
-PING: Final = 7
-GO_AWAY: Final = 8
-WANT: Final = 9
+HELLO = 0
+OPEN = 1
+ITEM = 2
+CREDIT = 3
+END = 4
+FAIL = 5
+CANCEL = 6
+PING = 7
+GO_AWAY = 8
+WANT = 9
 
-NAMES: Final = ("hello", "open", "item", "credit", "end", "fail", "cancel", "ping", "go-away", "want")
+NAMES = ("hello", "open", "item", "credit", "end", "fail", "cancel", "ping", "go-away", "want")
 
 # The four kinds of call, as in `Ref`.
-OFFER: Final = 0
-TELL: Final = 1
-ASK: Final = 2
-STREAM: Final = 3
+OFFER = 0
+TELL = 1
+ASK = 2
+STREAM = 3
 
-CALL_NAMES: Final = ("offer", "tell", "ask", "stream")
+CALL_NAMES = ("offer", "tell", "ask", "stream")
 
-BATCH_BYTES: Final = 128 * 1024
+BATCH_BYTES = 128 * 1024
 """A writer closes a batch once it holds this much: two 64 KiB chunks, which halves the messages of a stream of chunks.
 """
-BODY_BYTES_MAX: Final = 48 * 1024 * 1024
+BODY_BYTES_MAX = 48 * 1024 * 1024
 """Largest body. The list of 100,000 tasks with their names has some 30 MB."""
-MESSAGE_BYTES_MAX: Final = BODY_BYTES_MAX + 2 * BATCH_BYTES
+MESSAGE_BYTES_MAX = BODY_BYTES_MAX + 2 * BATCH_BYTES
 """Largest batch that is read: one body of the largest size, and the batch that it completed."""
-REQUEST_BODY_BYTES_MAX: Final = 2 * 1024 * 1024
+REQUEST_BODY_BYTES_MAX = 2 * 1024 * 1024
 """Largest body of an operator's request to the leader. A change may take 1.5 MiB in the log."""
-REQUEST_ENTRIES_MAX: Final = 50_000
+REQUEST_ENTRIES_MAX = 50_000
 """Most entries of one list or map in a request: some 20 ms of the leader's time.
 
 Services have lower limits, see `model/rules/limits.py`.
 """
-NODE_BODY_BYTES_MAX: Final = 8 * 1024 * 1024
+NODE_BODY_BYTES_MAX = 8 * 1024 * 1024
 """Largest body from a worker. A report of a thousand tasks has some 200 KiB."""
-NODE_MESSAGE_BYTES_MAX: Final = NODE_BODY_BYTES_MAX + 2 * BATCH_BYTES
+NODE_MESSAGE_BYTES_MAX = NODE_BODY_BYTES_MAX + 2 * BATCH_BYTES
 """Largest batch that is read from a worker."""
-ANONYMOUS_MESSAGE_BYTES_MAX: Final = 256 * 1024
+ANONYMOUS_MESSAGE_BYTES_MAX = 256 * 1024
 """Largest batch that is read from a peer without a certificate. Its few calls carry a token and a signing request."""
-BATCH_FRAMES_MAX: Final = 8192
+BATCH_FRAMES_MAX = 8192
 """Most frames in a batch. Writers stay below it, since each frame counts at least `FRAME_BYTES`."""
-BATCH_LISTS_MAX: Final = 4 * BATCH_FRAMES_MAX
+BATCH_LISTS_MAX = 4 * BATCH_FRAMES_MAX
 """Most lists and maps in a batch: each frame, its chain, its caller and its details."""
-FRAME_BYTES: Final = 24
+FRAME_BYTES = 24
 """Overhead that each frame adds to the size of a batch or buffer, beside its body and texts."""
-TEXT_BYTES_MAX: Final = 16 * 1024
+TEXT_BYTES_MAX = 16 * 1024
 """Longest error or reason text that is sent; longer ones are cut."""
 
 Frame: TypeAlias = tuple[Any, ...]
@@ -105,7 +105,7 @@ class Open(NamedTuple):
 
 _NUMBER = (int, float)
 _NONE = type(None)
-_SHAPES: Final[dict[int, tuple[int, tuple[Any, ...]]]] = {
+_SHAPES: dict[int, tuple[int, tuple[Any, ...]]] = {
     # kind: (number of required elements, type of each element)
     HELLO: (4, (int, int, str, str)),
     OPEN: (5, (int, int, int, str, bytes, (int, float, _NONE), int, tuple, (tuple, _NONE))),
@@ -147,9 +147,9 @@ class Packing:
         return packed
 
 
-PACKING_BYTES_MAX: Final = 1024 * 1024
+PACKING_BYTES_MAX = 1024 * 1024
 """Once the buffer has grown beyond this, it is released."""
-_pack: Final = Packing()
+_pack = Packing()
 
 
 def encode_batch(frames: Sequence[Frame]) -> bytes:

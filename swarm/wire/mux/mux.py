@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from swarm.runtime.errors import ErrorCode
 from swarm.wire.mux.events import (
@@ -384,7 +384,7 @@ class Mux:
 
 _Handler: TypeAlias = Callable[[Mux, "OpenCall | None", Frame], None]
 
-_TABLE: Final[dict[tuple[MuxState, int], _Handler]] = {
+_TABLE: dict[tuple[MuxState, int], _Handler] = {
     # the connection
     (MuxState.NEW, HELLO): Mux._on_hello,
     (MuxState.NEW, GO_AWAY): Mux._on_go_away,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import Final
 
 from attrs import frozen
 
@@ -22,7 +21,7 @@ class MuxLimits:
     """Answers and items are never refused, so a peer that leaves this much unread is disconnected."""
 
 
-LIMITS: Final = MuxLimits()
+LIMITS = MuxLimits()
 
 
 class ProtocolError(Exception):
@@ -78,5 +77,5 @@ class OpenCall:
         """Bytes held for the call: the request's body, or unread items."""
 
 
-WINDOW_MAX: Final = 65536
+WINDOW_MAX = 65536
 """Largest window and credit that is accepted; a peer that sends more is faulty."""

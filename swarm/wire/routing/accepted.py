@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
 
 from swarm.ca.identity import Peer, PeerRole
 from swarm.wire.authorize import describe
 from swarm.wire.routing.link import Link
 
-LINKS_MAX: Final = 20_000
+LINKS_MAX = 20_000
 """Most accepted links at once: twice the largest planned cluster."""
-NODE_LINKS_MAX: Final = 16
+NODE_LINKS_MAX = 16
 """Most accepted links of one node at once. A node needs one or two.
 
 One more closes its oldest link, whose other end has most likely gone. So no node can use up the room of all others.
 """
-PERSON_LINKS_MAX: Final = 128
+PERSON_LINKS_MAX = 128
 """The same for somebody outside the cluster: each of their commands has one."""
-ANONYMOUS_LINKS_MAX: Final = 256
+ANONYMOUS_LINKS_MAX = 256
 """Most accepted links at once from peers without a certificate."""
 
 

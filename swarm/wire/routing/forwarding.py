@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import trio
 from attrs import evolve
@@ -21,18 +21,18 @@ from swarm.wire.routing.link import Link
 if TYPE_CHECKING:
     from swarm.wire.routing.router import Router
 
-log: Final = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
-NO_LEADER_S: Final = 4.0
+NO_LEADER_S = 4.0
 """Seconds that a caller waits for a reachable leader. An election takes a fraction of it."""
-FAREWELL_S: Final = 1.0
+FAREWELL_S = 1.0
 """Seconds that a former leader has to answer the calls it accepted; a frozen one never will."""
-RETRY_S: Final = 0.01
+RETRY_S = 0.01
 """Seconds before the first retry to find the leader, doubled up to `RETRY_S_MAX`.
 
 News of a new leader ends the pause and resets it, since a leader that was just elected answers a moment later.
 """
-RETRY_S_MAX: Final = 0.16
+RETRY_S_MAX = 0.16
 
 
 class NoLeader(SwarmError):

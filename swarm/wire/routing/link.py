@@ -11,7 +11,7 @@ long, or when the peer's certificate expires by the clock port.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from typing import Protocol
 
 import trio
 from attrs import evolve
@@ -29,22 +29,20 @@ from swarm.wire.mux.state import LIMITS, MuxLimits
 from swarm.wire.registry import Lane
 from swarm.wire.remote import RemoteRef
 
-SINGLE: Final = "single"
+SINGLE = "single"
 """The lane of a link that has only one connection."""
-LANES: Final = frozenset(lane.value for lane in Lane)
-PING_S: Final = 10.0
+LANES = frozenset(lane.value for lane in Lane)
+PING_S = 10.0
 """Seconds between checks. A connection on which nothing has arrived since the last one gets a ping."""
-WORKER_PING_S: Final = 60.0
+WORKER_PING_S = 60.0
 """The same between a worker and a manager. Heartbeats find a lost one sooner. An idle connection carries something every two
 minutes, and the gateways of clouds forget one after four to six. At 10 s, the pings of 5,000 workers would take a tenth of
 the leader's core."""
-SILENT_CHECKS: Final = 3
+SILENT_CHECKS = 3
 """A connection that has been silent for so many checks counts as dead."""
-ANONYMOUS_S: Final = 60.0
+ANONYMOUS_S = 60.0
 """Seconds that a peer without a certificate has for all its calls."""
-ANONYMOUS_LIMITS: Final = MuxLimits(
-    calls=8, held_bytes=256 * 1024, outbox_bytes=64 * 1024, outbox_bytes_max=1024 * 1024
-)
+ANONYMOUS_LIMITS = MuxLimits(calls=8, held_bytes=256 * 1024, outbox_bytes=64 * 1024, outbox_bytes_max=1024 * 1024)
 
 
 class Owner(Protocol):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Final
 
 import trio
 
@@ -24,11 +23,11 @@ from swarm.wire.registry import Lane
 from swarm.wire.routing.accepted import AcceptedLinks
 from swarm.wire.routing.link import LANES, SINGLE, Link
 
-HELLO_S: Final = 10.0
+HELLO_S = 10.0
 """Seconds that an accepted connection has to send its Hello."""
-LANE_DIAL_S: Final = 10.0
+LANE_DIAL_S = 10.0
 """Seconds to dial another connection of a link that is up."""
-SESSION_BYTES: Final = 16
+SESSION_BYTES = 16
 
 
 class Links:

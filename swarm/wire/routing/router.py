@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 import trio
 
@@ -39,12 +39,12 @@ from swarm.wire.routing.forwarding import LeaderForwarding, about
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.routed import RoutedRef
 
-log: Final = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
-LEADER_LINK_S: Final = 10.0
+LEADER_LINK_S = 10.0
 """Seconds to find the leader for callers without a deadline (streams, tells)."""
 
-WORKER_TEXT: Final = "this node is a worker; only managers answer for the whole cluster: run the command on one"
+WORKER_TEXT = "this node is a worker; only managers answer for the whole cluster: run the command on one"
 
 
 LeaderLink: TypeAlias = Callable[[], Awaitable[Link]]
@@ -63,7 +63,7 @@ class _Nobody:
         raise SwarmError(ErrorCode.DENIED, "only managers know who may use the cluster")
 
 
-NOBODY: Final = _Nobody()
+NOBODY = _Nobody()
 
 
 class Router:

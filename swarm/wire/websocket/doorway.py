@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
 
 import trio
 
-PATIENCE_S: Final = 1.0
+PATIENCE_S = 1.0
 """When a new connection has waited this long for a place, handshakes older than this are dropped.
 
 A handshake normally takes milliseconds.

@@ -7,25 +7,24 @@ library that made the handshake. The library's general code costs forty times as
 from __future__ import annotations
 
 from collections import deque
-from typing import Final
 
 from wsproto.frame_protocol import XorMaskerSimple
 
-FIN: Final = 0x80
-RESERVED: Final = 0x70
-OPCODE: Final = 0x0F
-MASKED: Final = 0x80
-LENGTH: Final = 0x7F
-LENGTH_IN_2: Final = 126
-LENGTH_IN_8: Final = 127
-KEY_BYTES: Final = 4
-NO_KEY: Final = bytes(KEY_BYTES)
+FIN = 0x80
+RESERVED = 0x70
+OPCODE = 0x0F
+MASKED = 0x80
+LENGTH = 0x7F
+LENGTH_IN_2 = 126
+LENGTH_IN_8 = 127
+KEY_BYTES = 4
+NO_KEY = bytes(KEY_BYTES)
 """The key that leaves every byte unchanged.
 
 Section 5.3 wants a random key, so that no proxy can mistake a browser script's data for a request (10.3). Inside TLS
 between two nodes there is no such proxy, and masking took most of the time of a 64 KiB message.
 """
-SHORT_BYTES: Final = 1024
+SHORT_BYTES = 1024
 """Payloads up to this size are unmasked as one number.
 
 That takes half the library's time at 300 bytes, but twice its time at 64 KiB.
@@ -33,10 +32,10 @@ That takes half the library's time at 300 bytes, but twice its time at 64 KiB.
 
 CONTINUATION, TEXT, BINARY, CLOSE, PONG = 0x0, 0x1, 0x2, 0x8, 0xA
 
-PROTOCOL_ERROR: Final = 1002
-UNACCEPTABLE: Final = 1003
-POLICY: Final = 1008
-TOO_LARGE: Final = 1009
+PROTOCOL_ERROR = 1002
+UNACCEPTABLE = 1003
+POLICY = 1008
+TOO_LARGE = 1009
 
 
 class FramingError(Exception):

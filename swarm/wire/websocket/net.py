@@ -10,7 +10,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import trio
 import trio_websocket
@@ -29,16 +29,16 @@ from swarm.wire.websocket.tls import client_context, explain, peer_of_stream, se
 from swarm.wire.websocket.tls_stream import TlsStream
 from swarm.wire.websocket.transport import LibrarySide, WebsocketTransport
 
-HANDSHAKE_S: Final = 10.0
+HANDSHAKE_S = 10.0
 """Seconds that a peer has for the TLS and websocket handshakes, which take 3 round trips."""
-HANDSHAKES_MAX: Final = 256
+HANDSHAKES_MAX = 256
 """Most simultaneous handshakes on one port. Further connections wait in the kernel's backlog."""
-LINGER_S: Final = 1.0
+LINGER_S = 1.0
 """Seconds to keep reading after a failed handshake, so that the peer gets the alert instead of a reset."""
-ACCEPT_RETRY_S: Final = 0.1
+ACCEPT_RETRY_S = 0.1
 """Seconds to wait after a failed accept."""
-RESOURCE: Final = "/swarm/1"
-_READ_BYTES_MAX: Final = {
+RESOURCE = "/swarm/1"
+_READ_BYTES_MAX = {
     PeerRole.ANONYMOUS: ANONYMOUS_MESSAGE_BYTES_MAX,
     PeerRole.WORKER: NODE_MESSAGE_BYTES_MAX,
     PeerRole.PERSON: NODE_MESSAGE_BYTES_MAX,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from typing import Final
 
 import trio_websocket
 
@@ -31,12 +30,12 @@ def os_reason(error: OSError) -> str:
     return f"{text.lower()}{'; ' + advice if advice else ''}"
 
 
-_ADVICE: Final = {
+_ADVICE = {
     "ConnectionRefusedError": "is swarm running there, and is this its port?",
     "gaierror": "check the host name",
     "PermissionError": "ports below 1024 need privileges; choose another with --listen",
 }
-_ADVICE_BY_TEXT: Final = {
+_ADVICE_BY_TEXT = {
     "Address already in use": "another program has the port; choose another with --listen",
     "Cannot assign requested address": "this machine has no such address; choose an address of this machine with --listen",
     "No route to host": "check the network between the machines",

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Final, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
 import trio
 
@@ -17,12 +17,12 @@ from swarm.runtime.passes import PassGate
 from swarm.wire.addresses import join_address
 
 ByteStream: TypeAlias = trio.abc.Stream
-RECEIVE_BYTES: Final = 64 * 1024
+RECEIVE_BYTES = 64 * 1024
 """Bytes per read."""
-RECEIVE_BYTES_MAX: Final = 256 * 1024
+RECEIVE_BYTES_MAX = 256 * 1024
 """Bytes per read after a full one, since more data is then on its way."""
 
-UNACKNOWLEDGED_MS: Final = 8_000
+UNACKNOWLEDGED_MS = 8_000
 """A connection ends when the other machine has not acknowledged bytes for this long. Linux counts bytes that wait for
 a closed window, so a peer that stops reading is cut off as well.
 

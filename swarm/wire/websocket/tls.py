@@ -11,14 +11,13 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Mapping
-from typing import Final
 
 from swarm.ca.certificates import peer_of
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ANONYMOUS, Peer
 from swarm.ports.system.newer_calls import memory_file
 
-KEY_EXCHANGE: Final = "prime256v1"
+KEY_EXCHANGE = "prime256v1"
 """The curve of the dialler's key exchange: that of the certificates' keys, which every TLS 1.3 server has to support (RFC 8446,
 section 9.1). Some machines' OpenSSL prefers P-384, for which it has no fast code: that triples the cost of a handshake."""
 
@@ -100,7 +99,7 @@ def explain(error: BaseException | None) -> str:
     return f"TLS failed: {error.reason or error}"
 
 
-_ALERTS: Final[Mapping[str, str]] = {
+_ALERTS: Mapping[str, str] = {
     "UNKNOWN_CA": "it does not know the root of this node's certificate: this node belongs to another cluster, or was "
     "away while the cluster's root was replaced and has to join again",
     "CERTIFICATE_EXPIRED": "it says that this node's certificate has expired; compare the clocks, or join again",

@@ -12,16 +12,15 @@ standard library's `SSLObject`.
 from __future__ import annotations
 
 import ssl
-from typing import Final
 
 import trio
 
 from swarm.runtime.passes import PassGate, PassQueue
 from swarm.wire.websocket.streams import ByteStream, carrier
 
-READ_BYTES_MAX: Final = 256 * 1024
+READ_BYTES_MAX = 256 * 1024
 """Most bytes decrypted at once: two full batches of frames."""
-RECORD_BYTES: Final = 16 * 1024
+RECORD_BYTES = 16 * 1024
 """The longest TLS record, and so the most that one OpenSSL read returns."""
 
 

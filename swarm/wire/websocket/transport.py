@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Final
 
 import trio
 import trio_websocket
@@ -20,18 +19,18 @@ from swarm.wire.websocket.frames import POLICY, FramingError, Skipper, Splitter,
 from swarm.wire.websocket.tls import explain
 from swarm.wire.websocket.tls_stream import TlsStream
 
-CLOSE_S: Final = 2.0
+CLOSE_S = 2.0
 """Seconds for the closing handshake. Afterwards a peer that does not read is cut off."""
-HEAD_END: Final = b"\r\n\r\n"
-HEAD_BYTES_MAX: Final = 64 * 1024
+HEAD_END = b"\r\n\r\n"
+HEAD_BYTES_MAX = 64 * 1024
 """A longer head is left to the library, which refuses it."""
-UPGRADED: Final = b"HTTP/1.1 101 "
-ASIDE_BYTES_MAX: Final = 64 * 1024
+UPGRADED = b"HTTP/1.1 101 "
+ASIDE_BYTES_MAX = 64 * 1024
 """Most bytes of control frames that wait for the library.
 
 Enough for five hundred of the longest, where an honest peer sends one or two.
 """
-LONG_BYTES: Final = 16 * 1024
+LONG_BYTES = 16 * 1024
 """Sending a message of this size yields to other tasks afterwards: it has taken as long as a turn may."""
 
 

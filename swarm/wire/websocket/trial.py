@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import ssl
 from contextlib import suppress
-from typing import Final
 
 from swarm.ca.credentials import Credentials
 from swarm.wire.websocket.tls import client_context, server_context
 
-NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
+NO_CHECK_TIME = ssl.VerifyFlags(0x200000)
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python has no name for. Dates are judged by the clock port."""
-ROUNDS: Final = 3
+ROUNDS = 3
 """A handshake of TLS 1.3 takes two."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 
@@ -20,8 +20,8 @@ log = logging.getLogger("swarm.volumes")
 
 R = TypeVar("R")
 
-ASK_AGAIN_S: Final = 2.0
-SHORT_S: Final = 10.0
+ASK_AGAIN_S = 2.0
+SHORT_S = 10.0
 """Seconds that a driver has to describe itself."""
 CONTROLLER, CREATES, ATTACHES, STAGES = 1, 1, 2, 1
 """Capabilities of a driver, of its controller, and of a node's part."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
-from typing import Final, NoReturn, Protocol, TypeAlias, TypeVar
+from typing import NoReturn, Protocol, TypeAlias, TypeVar
 
 import trio
 from attrs import evolve
@@ -40,19 +40,19 @@ T = TypeVar("T")
 Use: TypeAlias = tuple[str, VolumeOwner]
 """A mount's source, and whose it is."""
 
-LEADER: Final = "driver-volumes"
-LOOK_S: Final = 5.0
+LEADER = "driver-volumes"
+LOOK_S = 5.0
 """Seconds between two looks for drivers and for what is to be unmounted."""
-DESCRIBE_S: Final = 30.0
+DESCRIBE_S = 30.0
 """Seconds between two questions to a driver that answers."""
-WINDOW: Final = 16
-ASK_S: Final = 10.0
-WAIT_S: Final = 10.0
+WINDOW = 16
+ASK_S = 10.0
+WAIT_S = 10.0
 """Seconds that a task waits for a volume before it says so."""
-AGAIN_S_MAX: Final = 30.0
-LEAVE_S: Final = 30.0
+AGAIN_S_MAX = 30.0
+LEAVE_S = 30.0
 """How long a node that leaves waits for drivers."""
-LEAVE_LOOK_S: Final = 0.1
+LEAVE_LOOK_S = 0.1
 
 
 class LeaderFinder(Protocol):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from heapq import nsmallest
-from typing import Final
 
 from attrs import evolve, field, frozen
 
@@ -27,10 +26,10 @@ from swarm.wire.messages.roots import RootView, RotateRoot, RotationView, Waitin
 from swarm.wire.signer import check_urls
 from swarm.wire.websocket.trial import refusal
 
-GRACE_S_MIN: Final = 60.0
+GRACE_S_MIN = 60.0
 """Seconds: a node whose daemon restarts must not lose its place in the cluster."""
-GRACE_S_MAX: Final = 90 * 86400.0
-NAMED_MAX: Final = 20
+GRACE_S_MAX = 90 * 86400.0
+NAMED_MAX = 20
 """Nodes that are named; more are only counted."""
 
 

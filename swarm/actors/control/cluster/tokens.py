@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
@@ -21,11 +19,11 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.tokens import CreatedToken, CreateToken, LimitedTokenView, ListTokens, RemoveTokens
 
-TOKENS_MAX: Final = 200
+TOKENS_MAX = 200
 """All of them are in the cluster object, which every use replaces."""
-USES_MAX: Final = 10_000
-EXPIRES_S_MIN: Final = 10.0
-EXPIRES_S_MAX: Final = 365 * 86400.0
+USES_MAX = 10_000
+EXPIRES_S_MIN = 10.0
+EXPIRES_S_MAX = 365 * 86400.0
 
 
 def create_token(

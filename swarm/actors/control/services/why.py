@@ -7,7 +7,7 @@ with the same needs. So the answer describes the cluster as it is now, and costs
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from attrs import evolve
 
@@ -34,7 +34,7 @@ _TOLD = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_S
 Explained: TypeAlias = "dict[tuple[RevisionNumber, NodeId], Explanation | None]"
 
 
-STEPS_SHOWN: Final = 5
+STEPS_SHOWN = 5
 
 
 def service_why(view: StoreView, service: Service, now: Instant, set_aside: str = "") -> ServiceWhy:

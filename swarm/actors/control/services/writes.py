@@ -7,7 +7,6 @@ the client saw. So when two clients change the same object, the second is refuse
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from attrs import evolve
 
@@ -43,7 +42,7 @@ from swarm.plan.services.revise import as_scaled_since, is_job, next_revision, r
 from swarm.ports.system.cgroups import GroupLimits
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-MESSAGE_MAX: Final = 200
+MESSAGE_MAX = 200
 """Characters that an author says about a change."""
 
 

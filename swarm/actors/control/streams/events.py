@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import Final
 
 import trio
 
@@ -18,8 +17,8 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
 from swarm.wire.messages.events import EventsSeen, FollowEvents
 
-READ_TIMEOUT_S: Final = 20.0
-EVENTS_AT_ONCE: Final = 500
+READ_TIMEOUT_S = 20.0
+EVENTS_AT_ONCE = 500
 """Events in one item, some 200 KB."""
 
 

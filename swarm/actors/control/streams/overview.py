@@ -8,7 +8,6 @@ nothing runs.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final
 
 import trio
 from attrs import define, evolve, field
@@ -34,16 +33,16 @@ from swarm.runtime.ref import Inlet, Ref, Sink
 from swarm.wire.messages.control import ServiceView
 from swarm.wire.messages.overview import ClusterChanges
 
-WATCHED: Final = WatchStore(KINDS)
-COUNTED_MAX: Final = 2_000
+WATCHED = WatchStore(KINDS)
+COUNTED_MAX = 2_000
 """Tasks that are counted for the services of one item, unless a single service has more."""
-GATHER_S: Final = 0.2
+GATHER_S = 0.2
 """Seconds in which changes are gathered into one item. Nobody would notice a shorter time."""
-MEMBERS_S: Final = 2.0
+MEMBERS_S = 2.0
 """Seconds between checks of what the store does not hold: managers out of reach, and services set aside."""
-VIEWS_MAX: Final = 250
+VIEWS_MAX = 250
 """Nodes, services and tasks of one item. Making them takes a few milliseconds, and other work runs between two items."""
-EVENTS_MAX: Final = 500
+EVENTS_MAX = 500
 """Events of one item, the newest. At the beginning, as many of tasks and of everything else."""
 
 

@@ -7,7 +7,7 @@ import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 import trio
 from attrs import evolve
@@ -30,17 +30,17 @@ class Identified(Protocol):
 
 T = TypeVar("T", bound=Identified)
 
-ITEMS_AT_ONCE: Final = 100
+ITEMS_AT_ONCE = 100
 """Items of a list that are generated at once. That takes some milliseconds, in which the node does nothing else."""
-PART_BYTES: Final = 256 * 1024
+PART_BYTES = 256 * 1024
 """Size of an answer's parts. Each part has a fixed cost, as high as that of sending 100 kB."""
-KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
+KEPT_BYTES_MAX = 32 * 1024 * 1024
 """The longest list that is cached: some 20,000 services with long labels."""
-VERSION_DIGITS_MAX: Final = 20
-_JSON: Final = (("Content-Type", JSON_TYPE),)
-_TRUE: Final = frozenset(("1", "t", "T", "TRUE", "true", "True"))
-_FALSE: Final = frozenset(("", "0", "f", "F", "FALSE", "false", "False"))
-_OFF: Final = frozenset(("", "0", "no", "false", "none"))
+VERSION_DIGITS_MAX = 20
+_JSON = (("Content-Type", JSON_TYPE),)
+_TRUE = frozenset(("1", "t", "T", "TRUE", "true", "True"))
+_FALSE = frozenset(("", "0", "f", "F", "FALSE", "false", "False"))
+_OFF = frozenset(("", "0", "no", "false", "none"))
 
 
 def listed(items: Sequence[T], text: Callable[[T], bytes]) -> Response:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import trio
 from attrs import frozen
@@ -22,15 +22,15 @@ from swarm.wire.routing.forwarding import NO_LEADER_S, NoLeader
 
 R = TypeVar("R")
 
-TIMEOUT_S: Final = 20.0
-LEADER_RETRY_S: Final = 0.1
-NOT_A_MANAGER: Final = (
+TIMEOUT_S = 20.0
+LEADER_RETRY_S = 0.1
+NOT_A_MANAGER = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this "
     "command on a manager node or promote the current node to a manager."
 )
 """Docker's own message, since programs look for its beginning."""
 
-STARTING: Final = "this manager is still starting: repeat the request in a moment"
+STARTING = "this manager is still starting: repeat the request in a moment"
 
 
 @frozen

@@ -7,7 +7,6 @@ terminal have no frames. A client that follows the output keeps it when the lead
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterable, Iterator
-from typing import Final
 
 import trio
 from attrs import evolve, frozen
@@ -27,13 +26,13 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.log_lines import AGAIN, Pieces, ShownLines
 from swarm.wire.messages.control import FollowLogs, LogItem
 
-MULTIPLEXED: Final = "application/vnd.docker.multiplexed-stream"
-RAW: Final = "application/vnd.docker.raw-stream"
-NAMED_FROM: Final = (1, 42)
+MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
+RAW = "application/vnd.docker.raw-stream"
+NAMED_FROM = (1, 42)
 """The first version of the API that distinguishes both kinds of streams by their content type."""
-ATTEMPTS_MAX: Final = 30
-ATTEMPT_PAUSE_S: Final = 0.5
-_STREAMS: Final = {Stream.STDOUT: b"\x01", Stream.STDERR: b"\x02"}
+ATTEMPTS_MAX = 30
+ATTEMPT_PAUSE_S = 0.5
+_STREAMS = {Stream.STDOUT: b"\x01", Stream.STDERR: b"\x02"}
 
 
 @frozen

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import trio
 
@@ -32,10 +32,10 @@ from swarm.model.states import FileKind, Membership, TaskState
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView
 
-RUNTIMES: Final = {"container": True, "plugin": False, "attachment": False}
+RUNTIMES = {"container": True, "plugin": False, "attachment": False}
 """Whether the cluster has services with this runtime. To clients, all of them run containers."""
-STATES: Final = {state.name.lower(): state for state in TaskState}
-MEMBERSHIPS: Final = {membership.name.lower(): membership for membership in Membership}
+STATES = {state.name.lower(): state for state in TaskState}
+MEMBERSHIPS = {membership.name.lower(): membership for membership in Membership}
 
 
 class Reads:

@@ -9,7 +9,6 @@ import base64
 import binascii
 import json
 from collections.abc import Iterable
-from typing import Final
 
 from attrs import evolve
 
@@ -28,12 +27,12 @@ from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService, RemoveService, RollbackService, UpdateService
 
-SUFFIX_LENGTH: Final = 6
+SUFFIX_LENGTH = 6
 """Random characters in the name of a service that was created without one."""
-UPDATE_TRIES: Final = 8
+UPDATE_TRIES = 8
 """Attempts to write: a rolling update may change the service between reading and writing."""
-PREVIOUS: Final = "previous"
-NO_ROLLBACK: Final = "none"
+PREVIOUS = "previous"
+NO_ROLLBACK = "none"
 """What `docker` 29 sends with an ordinary update."""
 
 

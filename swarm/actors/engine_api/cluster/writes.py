@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
 
 import trio
 from attrs import evolve
@@ -37,16 +36,16 @@ from swarm.wire.messages.node import LeaveCluster
 from swarm.wire.messages.roots import RotateRoot
 from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
 
-REMOVED: Final = Response(204)
-TASKS_GONE_S: Final = 50.0
+REMOVED = Response(204)
+TASKS_GONE_S = 50.0
 """Seconds to wait for the tasks of removed services to leave a network. Clients remove it right after the services, and
 some give up after a minute."""
-LOOK_S: Final = 0.25
-PART_OF_SWARM: Final = (
+LOOK_S = 0.25
+PART_OF_SWARM = (
     'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join another one.'
 )
 
-LAST_MANAGER: Final = (
+LAST_MANAGER = (
     "You are attempting to leave the swarm on a node that is participating as a manager. Removing the last manager erases "
     "all current state of the swarm. Use `--force` to ignore this message"
 )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 from attrs import define, evolve, field
@@ -33,12 +33,12 @@ from swarm.wire.routing.behalf import OnBehalf
 if TYPE_CHECKING:  # loaded with the first connection
     from swarm.actors.engine_api.people.front import PersonsFront, Programs
 
-log: Final = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
-WINDOW: Final = 16
+WINDOW = 16
 """Parts of up to 64 KiB that a direction is ahead of its reader."""
-PART_BYTES: Final = 64 * 1024
-NOTE_S: Final = 20.0
+PART_BYTES = 64 * 1024
+NOTE_S = 20.0
 
 
 class DockerDoor(Actor):

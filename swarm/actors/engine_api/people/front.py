@@ -10,7 +10,7 @@ import json
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import Any, Final
+from typing import Any
 from urllib.parse import unquote
 
 from attrs import define, evolve, field
@@ -38,7 +38,7 @@ from swarm.plan.programs import told
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.programs import RunProgram
 
-NO_MOUNTS: Final[dict[str, Any]] = {"Mounts": [], "HostConfig": {}}
+NO_MOUNTS: dict[str, Any] = {"Mounts": [], "HostConfig": {}}
 """In an inspected container of others, whose mounts name its secrets."""
 
 

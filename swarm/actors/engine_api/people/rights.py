@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from enum import Enum, auto
-from typing import Final
 
 from attrs import frozen
 
@@ -46,7 +45,7 @@ class Entry:
     way: Way = Way.CLUSTER
 
 
-TABLE: Final = (
+TABLE = (
     Entry("GET", "/_ping", WhoAmI, Way.NODE),
     Entry("GET", "/version", WhoAmI, Way.NODE),
     Entry("GET", "/info", control.GetCluster, Way.NODE),
@@ -101,10 +100,10 @@ TABLE: Final = (
     Entry("GET", "/distribution/{name...}/json", control.CreateService, Way.NODE),
     Entry("POST", "/auth", control.CreateService, Way.NODE),
 )
-OF_MACHINE: Final = frozenset({"/swarm/init", "/swarm/join", "/swarm/leave", "/swarm/unlock"})
+OF_MACHINE = frozenset({"/swarm/init", "/swarm/join", "/swarm/leave", "/swarm/unlock"})
 """They concern one machine, so nobody may ask for them from another one."""
-_NAME: Final = r"[\w.:@%-]+"
-_DOTS: Final = frozenset({".", ".."})
+_NAME = r"[\w.:@%-]+"
+_DOTS = frozenset({".", ".."})
 
 
 def _compiled(pattern: str) -> re.Pattern[str]:
@@ -115,8 +114,8 @@ def _compiled(pattern: str) -> re.Pattern[str]:
     return re.compile("/".join(parts), re.ASCII)
 
 
-_FIXED: Final = {(entry.method, entry.pattern): entry for entry in TABLE if "{" not in entry.pattern}
-_NAMED: Final = [(entry, _compiled(entry.pattern)) for entry in TABLE if "{" in entry.pattern]
+_FIXED = {(entry.method, entry.pattern): entry for entry in TABLE if "{" not in entry.pattern}
+_NAMED = [(entry, _compiled(entry.pattern)) for entry in TABLE if "{" in entry.pattern]
 
 
 def entry_for(method: str, path: str) -> Entry | None:

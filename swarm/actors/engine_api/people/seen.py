@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from swarm.model.people import Person, owns
 from swarm.plan.events import Subject
 
-MARK: Final = b'"SecretName"'
+MARK = b'"SecretName"'
 """A service or task without this text names no secret."""
 
 

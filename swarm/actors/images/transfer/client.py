@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import trio
 
@@ -31,26 +31,26 @@ from swarm.runtime.scope import to_the_end
 
 log = logging.getLogger(__name__)
 
-PORT: Final = 4243
+PORT = 4243
 """TCP. Another one if a program has it, as with several nodes on one machine."""
-RECORD: Final = "images.json"
+RECORD = "images.json"
 """The file that lists the images, in the folder."""
-FREE_S: Final = 3.0
+FREE_S = 3.0
 """For the process of the daemon before to let the port go."""
-FREE_LOOK_S: Final = 0.1
-WAKE_S: Final = 30.0
+FREE_LOOK_S = 0.1
+WAKE_S = 30.0
 """For the process to start on a busy machine."""
-PAUSED: Final = "paused.json"
+PAUSED = "paused.json"
 """The same for containers that it has paused. It has to end that if it was killed meanwhile."""
-PROGRAM: Final = "swarm.actors.images.transfer.process"
-DESCRIPTOR: Final = 3
+PROGRAM = "swarm.actors.images.transfer.process"
+DESCRIPTOR = 3
 """The process's end of the socket between the two."""
-FULL: Final = 0.85
+FULL = 0.85
 """With this share of the disk in use, layers on their way and images that nothing needs are deleted at once."""
-LINE_BYTES: Final = 1 << 16
-END_WITH_CALLER: Final = ("take-volume", "take-copy")
+LINE_BYTES = 1 << 16
+END_WITH_CALLER = ("take-volume", "take-copy")
 """Orders that must not go on when nobody waits for them: they would write to a volume that has another use by then."""
-ENDED: Final = {"error": "the process that moves images has ended; its log has the reason", "kind": "later"}
+ENDED = {"error": "the process that moves images has ended; its log has the reason", "kind": "later"}
 
 
 class TransferProcess:

@@ -16,7 +16,7 @@ import logging
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 from urllib.parse import urlencode
 
 import trio
@@ -37,16 +37,16 @@ from swarm.wire.addresses import split_address
 
 log = logging.getLogger("swarm.volumes")
 
-PREFIX: Final = "/copies/"
-LOOK_S: Final = 5.0
+PREFIX = "/copies/"
+LOOK_S = 5.0
 """Between two looks whether a pause has still to end."""
-PAUSE_S_MAX: Final = 10.0
+PAUSE_S_MAX = 10.0
 """A copy that would stop the containers for longer is given up."""
-SHORT_S: Final = 1.0
+SHORT_S = 1.0
 """Passes are repeated until one takes no longer, so that little is left for the pause."""
-PASSES_MAX: Final = 4
-ORIGIN_BYTES: Final = 8
-FROM_COPY: Final = "to start from the last copy, switch that node off and run `swarm node fence` with its name"
+PASSES_MAX = 4
+ORIGIN_BYTES = 8
+FROM_COPY = "to start from the last copy, switch that node off and run `swarm node fence` with its name"
 
 
 @define

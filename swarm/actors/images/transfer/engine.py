@@ -6,7 +6,7 @@ import base64
 import json
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing, contextmanager
-from typing import Any, Final
+from typing import Any
 from urllib.parse import quote, urlencode
 
 import trio
@@ -15,13 +15,13 @@ from attrs import frozen
 from swarm.http.client import BadAnswer, fetch, read
 from swarm.http.messages import Headers
 
-CALL_S: Final = 30.0
+CALL_S = 30.0
 """For calls that change a name or read a description."""
-SILENCE_S: Final = 600.0
+SILENCE_S = 600.0
 """A push or a pull that says nothing for so long has failed. Engines tell its progress, but not while they unpack a layer."""
 
 
-JSON: Final[Headers] = (("Content-Type", "application/json"),)
+JSON: Headers = (("Content-Type", "application/json"),)
 
 
 class EngineError(Exception):

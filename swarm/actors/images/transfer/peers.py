@@ -17,7 +17,6 @@ import json
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
-from typing import Final
 from urllib.parse import urlencode
 
 import trio
@@ -28,21 +27,21 @@ from swarm.http.messages import Answer, HttpRequest, Refusal, Response, header, 
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.blobs import UNKNOWN, Blob, BlobBroken, Blobs, NoRoom
 
-SMALL_BYTES: Final = 1024 * 1024
+SMALL_BYTES = 1024 * 1024
 """A smaller blob is sent to everyone who asks: finding another node takes longer."""
-CONNECT_S: Final = 4.0
-SILENCE_S: Final = 10.0
+CONNECT_S = 4.0
+SILENCE_S = 10.0
 """A node that sends nothing for so long is given up, and another one is asked."""
-PATIENCE_S: Final = 20.0
+PATIENCE_S = 20.0
 """A transfer without any progress fails after this time. The task tries again later, and goes on where it ended."""
-PAUSE_S: Final = 0.2
-PAUSE_S_MAX: Final = 2.0
+PAUSE_S = 0.2
+PAUSE_S_MAX = 2.0
 """Between two rounds through all nodes, doubled each time."""
-BEGIN_S: Final = 5.0
+BEGIN_S = 5.0
 """How long an asked node waits until it can say something."""
-NOWHERE: Final = 1_000_000
+NOWHERE = 1_000_000
 """A depth that every node is below."""
-ENDED: Final = (OSError, BadAnswer, trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError)
+ENDED = (OSError, BadAnswer, trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 Dial = Callable[[str], Awaitable[trio.abc.Stream]]
 """Connects to the node at host:port, which has proved that it is one of this cluster. Raises one of `ENDED`."""

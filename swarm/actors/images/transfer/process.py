@@ -16,7 +16,7 @@ import ssl
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, cast
 
 import trio
 from attrs import asdict
@@ -47,16 +47,16 @@ from swarm.wire.websocket.tls_stream import TlsStream
 
 log = logging.getLogger("swarm.images")
 
-PASSWORD_BYTES: Final = 32
-HANDSHAKE_S: Final = 10.0
-PEER_LIMITS: Final = Limits(connections=1_000, idle_s=30.0)
-KEEP_S: Final = 600.0
+PASSWORD_BYTES = 32
+HANDSHAKE_S = 10.0
+PEER_LIMITS = Limits(connections=1_000, idle_s=30.0)
+KEEP_S = 600.0
 """Layers on their way are deleted so long after their last reader."""
-LOOK_S: Final = 30.0
-IDLE_S: Final = 60.0
+LOOK_S = 30.0
+IDLE_S = 60.0
 """Without an order for so long, and without layers on their way, it may end."""
-SOCKETS_MAX: Final = 8
-NODES: Final = frozenset({PeerRole.WORKER, PeerRole.MANAGER})
+SOCKETS_MAX = 8
+NODES = frozenset({PeerRole.WORKER, PeerRole.MANAGER})
 
 
 class PeerStream(TlsStream):

@@ -10,14 +10,14 @@ import json
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from attrs import asdict, evolve, field, frozen
 
 from swarm.model.image import KEPT_HOST, kept_name, with_tag
 from swarm.ports.storage import disk
 
-KEPT_PATTERN: Final = f"{KEPT_HOST}/*"
+KEPT_PATTERN = f"{KEPT_HOST}/*"
 
 
 @frozen

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from swarm.actors.images.transfer.engine import LocalEngine
 from swarm.actors.images.transfer.volumes import seen
@@ -12,7 +12,7 @@ from swarm.ports import threads
 from swarm.ports.storage import kept_copies
 from swarm.ports.storage.tree_copy import CopyBroken
 
-NAMES_MAX: Final = 100
+NAMES_MAX = 100
 """Tries to find a free name for data that are set aside."""
 
 

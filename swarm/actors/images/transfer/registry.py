@@ -13,7 +13,7 @@ import hmac
 import json
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Any, Final
+from typing import Any
 
 from swarm.actors.images.transfer.engine import Login
 from swarm.http.limits import Limits
@@ -21,15 +21,15 @@ from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_res
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.blobs import Blob, BlobBroken, Blobs, Upload
 
-LIMITS: Final = Limits(connections=100, idle_s=10.0)
+LIMITS = Limits(connections=100, idle_s=10.0)
 """Any program of this machine can connect."""
-UPLOADS_MAX: Final = 50
-NAME_BYTES: Final = 8
-_READ: Final = re.compile(r"/v2/.+/(manifests|blobs)/(sha256:[0-9a-f]{64})")
-_MANIFEST: Final = re.compile(r"/v2/.+/manifests/([^/]+)")
-_RANGE: Final = re.compile(r"bytes=(\d+)-(\d*)")
-INDEX_TYPE: Final = "application/vnd.oci.image.index.v1+json"
-MANIFEST_TYPE: Final = "application/vnd.oci.image.manifest.v1+json"
+UPLOADS_MAX = 50
+NAME_BYTES = 8
+_READ = re.compile(r"/v2/.+/(manifests|blobs)/(sha256:[0-9a-f]{64})")
+_MANIFEST = re.compile(r"/v2/.+/manifests/([^/]+)")
+_RANGE = re.compile(r"bytes=(\d+)-(\d*)")
+INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
+MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
 
 
 class Registry:

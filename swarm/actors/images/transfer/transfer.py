@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import trio
 from attrs import evolve
@@ -25,10 +25,10 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.storage.blobs import Blob, BlobBroken, Blobs, megabytes
 from swarm.runtime.scope import to_the_end
 
-REPOSITORY: Final = "images"
+REPOSITORY = "images"
 """The name of every image in the loopback registry. An engine remembers by repository what it has pushed, so with one for all,
 images share their layers."""
-TAG_BYTES: Final = 8
+TAG_BYTES = 8
 Say = Callable[[str], None]
 """Takes the progress in words."""
 

@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 from urllib.parse import quote, unquote, urlencode
 
 import trio
@@ -36,16 +36,16 @@ log = logging.getLogger("swarm.volumes")
 
 Dial: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
 """Connects to the node at host:port, which has proved that it is one of this cluster."""
-PREFIX: Final = "/volumes/"
-CONNECT_S: Final = 5.0
-PASSES_MAX: Final = 8
-SHORT_S: Final = 1.0
-SHORTER: Final = 0.8
+PREFIX = "/volumes/"
+CONNECT_S = 5.0
+PASSES_MAX = 8
+SHORT_S = 1.0
+SHORTER = 0.8
 """Passes are repeated while each takes at most this share of the one before."""
-SILENCE_S: Final = 120.0
+SILENCE_S = 120.0
 """A source reads files that have not changed without a word. 1 GB takes up to ten seconds, on a slow disk."""
 
-STOPPING_S: Final = 3600.0
+STOPPING_S = 3600.0
 """For so long, a target remembers what it has while the service stops."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.config import LABEL_TASK_ID
@@ -17,12 +17,12 @@ from swarm.model.addresses.networks import NetworkPlace, bridge_name
 from swarm.model.specs import Guest
 from swarm.ports.network.devices import TUNNEL, Device
 
-GUESTS_MAX: Final = 100
-NAMES_BYTES_MAX: Final = 16 * 1024
+GUESTS_MAX = 100
+NAMES_BYTES_MAX = 16 * 1024
 """Of all of them: managers take a machine's description of 64 KiB at most."""
-NAMES_MAX: Final = 10
-NAME_LENGTH_MAX: Final = 253
-SHORT_ID_LENGTH: Final = 12
+NAMES_MAX = 10
+NAME_LENGTH_MAX = 253
+SHORT_ID_LENGTH = 12
 
 
 class Guests:

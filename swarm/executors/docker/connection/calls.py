@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 import trio
 from attrs import define, field
@@ -14,11 +14,11 @@ from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.http.client import BadAnswer, fetch, read
 from swarm.http.messages import Response, header
 
-PART_BYTES: Final = 64 * 1024
-HEAD_BYTES_MAX: Final = 64 * 1024
-ANSWER_S: Final = 60.0
-CLOSED: Final = "the Docker Engine closed the connection"
-JSON: Final = (("Content-Type", "application/json"),)
+PART_BYTES = 64 * 1024
+HEAD_BYTES_MAX = 64 * 1024
+ANSWER_S = 60.0
+CLOSED = "the Docker Engine closed the connection"
+JSON = (("Content-Type", "application/json"),)
 
 Dial: TypeAlias = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
 """Connects to the engine; None when that is impossible."""

@@ -15,17 +15,16 @@ import struct
 import threading
 import zlib
 from pathlib import Path
-from typing import Final
 
 from attrs import evolve, frozen
 
 from swarm.ports.storage.disk import sync_directory
 from swarm.ports.storage.raft_log.store import Gap
 
-FILE_NAME: Final = "log.end"
-_MAGIC: Final = b"swarmend"
-_LAYOUT: Final = struct.Struct(">8sQQQB36s")
-_SUM: Final = struct.Struct(">I")
+FILE_NAME = "log.end"
+_MAGIC = b"swarmend"
+_LAYOUT = struct.Struct(">8sQQQB36s")
+_SUM = struct.Struct(">I")
 
 
 @frozen

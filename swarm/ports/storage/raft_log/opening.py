@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import sqlite3
 from pathlib import Path
-from typing import Final
 
 from swarm.ports.storage.raft_log.records import SCHEMA, place_of
 from swarm.ports.storage.raft_log.refusals import WAY_OUT, damaged
@@ -23,9 +22,9 @@ from swarm.ports.storage.raft_log.store import LogDamaged
 from swarm.ports.storage.seal import SealBroken, Sealer
 from swarm.ports.storage.sqlite_transaction import Transaction
 
-FORMAT_WITH_CHUNKS: Final = 1
-FORMAT: Final = 2
-FORMAT_WITH_TAIL: Final = 3
+FORMAT_WITH_CHUNKS = 1
+FORMAT = 2
+FORMAT_WITH_TAIL = 3
 
 
 def open_database(path: Path) -> sqlite3.Connection:

@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import sqlite3
 from pathlib import Path
-from typing import Final
 
 from swarm.ports.storage.raft_log.records import place_of
 from swarm.ports.storage.raft_log.refusals import damaged
 from swarm.ports.storage.seal import SealBroken, Sealer
 from swarm.ports.storage.sqlite_transaction import Transaction
 
-PIECE_ROWS: Final = 64
-PIECE_BYTES: Final = 1024 * 1024
+PIECE_ROWS = 64
+PIECE_BYTES = 1024 * 1024
 """What is sealed at once. It takes some milliseconds, during which a batch of entries has to wait."""
 
 

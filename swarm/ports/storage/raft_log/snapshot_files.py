@@ -12,7 +12,7 @@ import os
 import sqlite3
 from collections.abc import Iterable
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO
 
 import msgpack
 from attrs import define, field
@@ -23,11 +23,11 @@ from swarm.ports.storage.seal import SealBroken, Sealer
 from swarm.raft.codec import BadMessage, decode_meta, encode_meta
 from swarm.raft.messages import RaftSnapshot, SnapshotMeta
 
-PIECE_CHUNKS: Final = 16
+PIECE_CHUNKS = 16
 """1 MiB: the most that the disk may have to write before it can flush a batch of entries."""
-LENGTH_BYTES: Final = 4
+LENGTH_BYTES = 4
 """Size of the length before each sealed chunk."""
-PREFIX: Final = "snapshot-"
+PREFIX = "snapshot-"
 
 
 @define

@@ -16,7 +16,6 @@ import struct
 import zlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final
 
 from attrs import evolve
 
@@ -27,11 +26,11 @@ from swarm.ports.storage.raft_log.records import SealedRow, insert_rows
 from swarm.ports.storage.raft_log.store import Gap
 from swarm.ports.storage.sqlite_transaction import Transaction
 
-FILE_NAME: Final = "log.tail"
-BLOCK_BYTES: Final = 4096
-_HEADER: Final = struct.Struct(">4sIQqqIHH")
-_CHECKED_FROM: Final = 8
-SHARE_BYTES: Final = BLOCK_BYTES - _HEADER.size
+FILE_NAME = "log.tail"
+BLOCK_BYTES = 4096
+_HEADER = struct.Struct(">4sIQqqIHH")
+_CHECKED_FROM = 8
+SHARE_BYTES = BLOCK_BYTES - _HEADER.size
 
 
 def take_over_tail(
