@@ -24,7 +24,7 @@ from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.plan.progress.tally import Tally
-from swarm.ports.system.usage import Usage
+from swarm.ports.system.own_usage import Usage
 from swarm.wire.messages.node import NodeStatusView
 
 NODES = scaled(1_000, 10)

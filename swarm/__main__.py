@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from swarm.commands.copies import ran
+from swarm.commands.fork_client import ran
 from swarm.commands.local.hiding import hide_secrets
 
 

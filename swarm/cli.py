@@ -21,11 +21,11 @@ EXIT_CODES = (
 )
 _LOCAL = "swarm.commands.tree.local"
 _PROGRAMS = "swarm.commands.tree.programs"
-_SERVICES = "swarm.commands.tree.services"
+_SERVICES = "swarm.commands.tree.svc"
 _WATCHING = "swarm.commands.tree.watching"
 _LOCKS = "swarm.commands.tree.cluster.locks"
 _PEOPLE = "swarm.commands.tree.people"
-_FILES = "swarm.commands.tree.secrets"
+_FILES = "swarm.commands.tree.secret"
 
 
 class Root(LazyGroup):
@@ -45,7 +45,7 @@ class Root(LazyGroup):
         "leave": LazyCommand(_LOCAL, "Stop this node's tasks, take it out of the cluster, erase its state."),
         "unit": LazyCommand(_LOCAL, "Print a systemd unit that starts this machine's node at every boot."),
         "svc": LazyCommand(_SERVICES, "Services: create, change, watch, explain.", is_group=True),
-        "node": LazyCommand("swarm.commands.tree.nodes", "Nodes: the machines of the cluster.", is_group=True),
+        "node": LazyCommand("swarm.commands.tree.node", "Nodes: the machines of the cluster.", is_group=True),
         "what-if": LazyCommand(
             "swarm.commands.tree.what_if", "What if: see what would become of the tasks.", is_group=True
         ),
@@ -62,15 +62,15 @@ class Root(LazyGroup):
         ),
         "config": LazyCommand(_FILES, "Configs: files that tasks get from the cluster.", is_group=True, app="config"),
         "network": LazyCommand(
-            "swarm.commands.tree.networks", "Networks: where containers reach services by name.", is_group=True
+            "swarm.commands.tree.network", "Networks: where containers reach services by name.", is_group=True
         ),
         "volume": LazyCommand(
-            "swarm.commands.tree.volumes",
+            "swarm.commands.tree.volume",
             "Volumes: data on the nodes' disks, or made by drivers, which tasks follow.",
             is_group=True,
         ),
         "image": LazyCommand(
-            "swarm.commands.tree.images",
+            "swarm.commands.tree.image",
             "Images: those that nodes pass to each other without a registry.",
             is_group=True,
         ),

@@ -36,7 +36,7 @@ from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir
-from swarm.ports.system.usage import Usage
+from swarm.ports.system.own_usage import Usage
 
 if TYPE_CHECKING:
     from swarm.actors.networks.messages import NameServer

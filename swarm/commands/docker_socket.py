@@ -18,8 +18,8 @@ from attrs import define, field
 
 from swarm.commands import output
 from swarm.commands.context import ExitCode, fail, keep_valid, stop
-from swarm.http.messages import Answer, HttpRequest, Refusal, refusal_response
 from swarm.http.server import Server
+from swarm.http.values import Answer, HttpRequest, Refusal, refusal_response
 from swarm.ports import threads
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.net import DialError

@@ -14,7 +14,7 @@ from swarm.model.states import Role
 from swarm.model.store.node_names import names_of
 from swarm.plan.doctor.alone import Lost, findings_alone
 from swarm.plan.doctor.facts import Answer, Finding
-from swarm.plan.doctor.nodes import Examined, Norm
+from swarm.plan.doctor.node_findings import Examined, Norm
 from swarm.plan.doctor.pairs import WHOLE_MAX
 from swarm.ports.clock import wall_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError

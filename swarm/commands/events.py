@@ -17,7 +17,7 @@ from swarm.commands.context import Context, ExitCode, fail, usage
 from swarm.commands.listing import filtered
 from swarm.commands.parse import duration_s
 from swarm.model.ids import Instant
-from swarm.plan.events import Action, ClusterEvent, Subject
+from swarm.plan.narration import Action, ClusterEvent, Subject
 from swarm.ports.clock import monotonic_seconds, pause
 from swarm.runtime.errors import SwarmError
 from swarm.wire.log_lines import AGAIN

@@ -13,7 +13,7 @@ from swarm.commands import listing, output
 from swarm.commands.context import Context, ExitCode, stop, usage
 from swarm.commands.listing import Listing
 from swarm.commands.progress import Display, Wait
-from swarm.commands.services.images import offer
+from swarm.commands.services.digests import offer
 from swarm.model.image import DIGEST_LENGTH_SHORT
 from swarm.ports.clock import pause
 from swarm.wire.messages.images import (

@@ -18,7 +18,7 @@ from swarm.commands.listing import Listing
 from swarm.commands.parse import key_value
 from swarm.commands.progress import Wait, wait_for_services
 from swarm.model.ids import FileNumber
-from swarm.model.rules.secrets import FILE_BYTES_MAX
+from swarm.model.rules.secret_rules import FILE_BYTES_MAX
 from swarm.model.specs import NEWEST
 from swarm.model.states import FileKind
 from swarm.wire.messages.secrets import (

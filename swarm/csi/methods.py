@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from swarm.csi.errors import CallError
-from swarm.csi.messages import MAP, Table, decode, encode
+from swarm.csi.protobuf import MAP, Table, decode, encode
 from swarm.csi.unary import call
 
 TOPOLOGY: Table = {"segments": (1, MAP)}

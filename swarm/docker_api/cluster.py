@@ -19,7 +19,7 @@ from swarm.docker_api.came import Came
 from swarm.docker_api.fields.kinds import DURATION, MAP, NUMBER, SWITCH, constant, unsigned
 from swarm.docker_api.fields.table import Field, FieldConverter, Json, NameTranslator, Plain, Section
 from swarm.docker_api.times import time_text
-from swarm.model.addresses.networks import CHOSEN_PREFIX, VXLAN_PORT
+from swarm.model.addresses.subnets import CHOSEN_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings
 

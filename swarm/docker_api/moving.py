@@ -11,8 +11,8 @@ from swarm.docker_api.came import Came
 from swarm.docker_api.directory import BRIDGE, HOST
 from swarm.docker_api.fields.service import BLANK, read_service
 from swarm.docker_api.files import SentFile, read_file
-from swarm.docker_api.networks import read_network
-from swarm.model.addresses.networks import NetworkSpec
+from swarm.docker_api.network_json import read_network
+from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.mounts import is_on_one_node, is_written_data
 from swarm.model.specs import STOP_GRACE_S, ContainerSpec, Mount, Port, Replicated, ServiceSpec
 from swarm.model.states import FileKind, MountType, PublishMode

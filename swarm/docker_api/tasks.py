@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from swarm.docker_api.directory import ObjectIndex
-from swarm.docker_api.networks import attached_network
-from swarm.docker_api.services import Texts, compact, index
+from swarm.docker_api.network_json import attached_network
+from swarm.docker_api.service_json import Texts, compact, index
 from swarm.docker_api.times import time_text
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.states import TaskState

@@ -10,7 +10,7 @@ from typing import Protocol, runtime_checkable
 
 from attrs import field, frozen
 
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NodeDescription
 

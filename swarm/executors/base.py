@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from attrs import field, frozen
 
-from swarm.model.addresses.networks import NETWORK_PLUGIN as NETWORK_PLUGIN
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NETWORK_PLUGIN as NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import PortStatus, TaskAddress
 from swarm.model.specs import FileUse, GenericResource, NodeDescription, ServiceSpec

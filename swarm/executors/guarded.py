@@ -16,7 +16,7 @@ from swarm.executors.abilities import Asker, Balancing, KnowsAskers, Networking,
 from swarm.executors.base import Controller, Executor, ExecutorError, TemporaryError, Workload
 from swarm.executors.leased import LeasedController, Leases, Leasing
 from swarm.executors.measuring import Measuring
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import TaskId
 from swarm.model.specs import NodeDescription
 

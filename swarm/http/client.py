@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 import h11
 import trio
 
-from swarm.http.messages import Headers, Response
+from swarm.http.values import Headers, Response
 
 RECEIVE_BYTES = 64 * 1024
 ANSWER_BYTES_MAX = 64 * 1024 * 1024

@@ -16,7 +16,9 @@ import h11
 import trio
 
 from swarm.http.limits import Limits
-from swarm.http.messages import (
+from swarm.http.routes import split_version
+from swarm.http.streaming import stream
+from swarm.http.values import (
     BODY_BYTES_MAX,
     Answer,
     Handler,
@@ -26,8 +28,6 @@ from swarm.http.messages import (
     Takeover,
     refusal_response,
 )
-from swarm.http.routes import split_version
-from swarm.http.streaming import stream
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from urllib.parse import unquote
 
 from attrs import evolve, frozen
 
-from swarm.http.messages import Handler, HttpRequest, Refusal
+from swarm.http.values import Handler, HttpRequest, Refusal
 
 _VERSION = re.compile(r"/v([0-9]{1,4})\.([0-9]{1,4})(?=/|\Z)")
 NOT_FOUND = Refusal(404, "page not found")

@@ -9,7 +9,7 @@ import trio
 
 from swarm.http.exchange import Exchange, Owed
 from swarm.http.limits import Limits
-from swarm.http.messages import Answer, Handler, HttpRequest, Refusal, refusal_response
+from swarm.http.values import Answer, Handler, HttpRequest, Refusal, refusal_response
 
 log = logging.getLogger(__name__)
 

@@ -433,7 +433,7 @@ class Network:
     number: int
     """1 and up, unique. It names the network's devices on the nodes, and marks its packets between them."""
     subnet: str = field(validator=_check_subnet)
-    """An IPv4 subnet such as `10.64.0.0/16`. `model/addresses/networks.py` divides it among the nodes.
+    """An IPv4 subnet such as `10.64.0.0/16`. `model/addresses/subnets.py` divides it among the nodes.
 
     Checked here, so that no invalid subnet gets into the log.
     """

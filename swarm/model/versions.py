@@ -7,7 +7,7 @@ run it. Fields that only inform people, such as when a task began to run, may be
 
 from __future__ import annotations
 
-from swarm.model.addresses.networks import PART_PREFIX, part_prefix
+from swarm.model.addresses.subnets import PART_PREFIX, part_prefix
 from swarm.model.changes import Create, Group, Update
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Volume

@@ -21,7 +21,7 @@ from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.events import KINDS, Action, ClusterEvent, Subject, events_of, is_entered, past_events
+from swarm.plan.narration import KINDS, Action, ClusterEvent, Subject, events_of, is_entered, past_events
 
 EVENTS_MAX = 5_000
 """Events of tasks that are kept, and as many of everything else. An event takes about 1 KB."""

@@ -10,7 +10,7 @@ from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.events import events_of
+from swarm.plan.narration import events_of
 
 
 def told(view: StoreView, changes: Iterable[Event], now: Instant) -> Iterator[str]:

@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from swarm.actors.node.copies import Request
-from swarm.commands import copies
+from swarm.actors.node.forks import Request
+from swarm.commands import fork_client
 
-COMMANDS = Path(copies.__file__).parent
+COMMANDS = Path(fork_client.__file__).parent
 
 
 def test_the_daemon_reads_what_the_command_sends(monkeypatch: pytest.MonkeyPatch) -> None:
     typed = ["svc", "create", "--env", "A=ä\n=", "", "\udcff"]
     monkeypatch.setitem(os.environ, "EMPTY", "")
-    request = copies._request(typed)
+    request = fork_client._request(typed)
     assert int.from_bytes(request[:4], "big") == len(request) - 4
     read = Request.read(request[4:])
-    assert (read.identity, read.arguments, read.environment) == (copies.identity(), typed, dict(os.environb))
+    assert (read.identity, read.arguments, read.environment) == (fork_client.identity(), typed, dict(os.environb))
     assert len(read.streams) == 3
 
 
@@ -33,7 +33,7 @@ def test_what_no_command_sends_is_refused() -> None:
 
 def test_without_a_daemon_the_process_runs_its_command(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("SWARM_SOCKET", str(tmp_path / "swarm.sock"))
-    assert not copies.ran(["svc", "ls"])
+    assert not fork_client.ran(["svc", "ls"])
 
 
 def test_a_daemon_that_hangs_up_leaves_the_command_to_its_process(
@@ -41,10 +41,10 @@ def test_a_daemon_that_hangs_up_leaves_the_command_to_its_process(
 ) -> None:
     monkeypatch.setenv("SWARM_SOCKET", str(tmp_path / "swarm.sock"))
     with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(copies.copies_path(str(tmp_path / "swarm.sock")))
+        listener.bind(fork_client.copies_path(str(tmp_path / "swarm.sock")))
         listener.listen()
-        monkeypatch.setattr(copies, "_request", lambda arguments: listener.accept()[0].close() or b"x")
-        assert not copies.ran(["svc", "ls"])
+        monkeypatch.setattr(fork_client, "_request", lambda arguments: listener.accept()[0].close() or b"x")
+        assert not fork_client.ran(["svc", "ls"])
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_a_daemon_that_hangs_up_leaves_the_command_to_its_process(
     ],
 )
 def test_the_daemon_that_was_named_makes_the_copy(typed: list[str], socket: str) -> None:
-    assert copies._named(typed) == socket
+    assert fork_client._named(typed) == socket
 
 
 def test_commands_with_an_event_loop_of_their_own_run_in_their_own_process() -> None:
@@ -69,4 +69,4 @@ def test_commands_with_an_event_loop_of_their_own_run_in_their_own_process() -> 
     }
     assert {
         {"stopping": "stop", "logins": "login"}.get(name, name.replace("_", "-")) for name in found
-    } <= copies.OWN_PROCESS
+    } <= fork_client.OWN_PROCESS

@@ -13,7 +13,7 @@ import pytest
 from swarm.commands.context import Context
 from swarm.commands.events import EventsQuery, document, events, line
 from swarm.model.ids import Instant, Version
-from swarm.plan.events import ClusterEvent
+from swarm.plan.narration import ClusterEvent
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.events import EventsSeen, FollowEvents
 

@@ -15,7 +15,7 @@ from swarm.commands.context import Context
 from swarm.commands.nodes import list_nodes
 from swarm.commands.progress import Wait
 from swarm.model.addresses.mesh import MESH_PLUGIN, SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import NodeId, NodeNumber, RaftId
 from swarm.model.objects import ManagerStatus, Node, NodeStatus
 from swarm.model.specs import NodeDescription, NodeSpec

@@ -174,7 +174,7 @@ def test_the_long_names_that_docker_takes_are_taken(group: str) -> None:
 def test_help_loads_no_branch() -> None:
     code = (
         "import sys; sys.argv = ['swarm', '--help']\nfrom swarm.__main__ import main\ntry: main()\nexcept SystemExit: pass\n"
-        "print(sorted({'attrs', 'trio', 'swarm.commands.tree.services'} & set(sys.modules)))"
+        "print(sorted({'attrs', 'trio', 'swarm.commands.tree.svc'} & set(sys.modules)))"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.endswith("\n[]\n")

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.actors.control.api import accepted
-from swarm.actors.control.networks import new_network
+from swarm.actors.control.network_requests import new_network
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import read_stack
 from swarm.commands.services.spec import changed_spec, new_spec

@@ -21,8 +21,8 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded
 
-from swarm.csi.messages import decode, encode
 from swarm.csi.methods import METHODS
+from swarm.csi.protobuf import decode, encode
 from swarm.csi.unary import CODES
 
 BYTES = 1 << 20

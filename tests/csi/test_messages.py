@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.csi.messages import MAP, Table, decode, encode
+from swarm.csi.protobuf import MAP, Table, decode, encode
 
 INNER: Table = {"name": (1, str), "on": (2, bool)}
 TABLE: Table = {

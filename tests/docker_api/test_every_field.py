@@ -20,8 +20,8 @@ from swarm.docker_api.cluster import read_settings
 from swarm.docker_api.entering import read_founding, read_joining
 from swarm.docker_api.fields.service import BLANK, read_service, show_service
 from swarm.docker_api.files import read_file
-from swarm.docker_api.networks import read_network
-from swarm.docker_api.nodes import read_node
+from swarm.docker_api.network_json import read_network
+from swarm.docker_api.node_json import read_node
 from swarm.docker_api.roots import read_root
 from swarm.model.specs import ClusterSettings, ContainerSpec, Mount, NodeSpec, RaftSettings, ServiceSpec, TaskSpec
 from swarm.model.states import MountType

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.docker_api.files import SentFile
 from swarm.docker_api.moving import DockerSwarm, Moved, Unmoved, at_its_data, held, moved, notes
-from swarm.model.addresses.networks import NetworkSpec
+from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.specs import (
     ContainerSpec,
     FileUse,

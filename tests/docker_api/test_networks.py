@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from swarm.docker_api.networks import gateway_warnings, network_json, read_network
-from swarm.model.addresses.networks import NetworkSpec
+from swarm.docker_api.network_json import gateway_warnings, network_json, read_network
+from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.objects import Network
 from swarm.runtime.errors import SwarmError
 

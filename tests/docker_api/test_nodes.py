@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.docker_api.nodes import node_json
+from swarm.docker_api.node_json import node_json
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import ManagerStatus, Node, NodeStatus
 

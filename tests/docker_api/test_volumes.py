@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.docker_api.volumes import read_volume, volume_json
+from swarm.docker_api.volume_json import read_volume, volume_json
 from swarm.model.driver_volumes import Claim, DriverVolume
 from swarm.model.ids import NodeId
 from swarm.model.specs import DriverVolumeSpec, Topology

@@ -19,8 +19,8 @@ from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import read_stack
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.demux import Demultiplexer
-from swarm.executors.docker.events import parse_event
-from swarm.executors.docker.images import parse_auth
+from swarm.executors.docker.engine_events import parse_event
+from swarm.executors.docker.pulls import parse_auth
 from swarm.executors.process.marks import Mark, decode_marks, encode_marks
 from swarm.executors.process.record import parse_record
 from swarm.model.changes import Create

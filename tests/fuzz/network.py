@@ -20,11 +20,11 @@ from swarm.docker_api.entering import read_founding, read_joining
 from swarm.docker_api.fields.service import BLANK, read_service
 from swarm.docker_api.files import read_file
 from swarm.docker_api.filters import read_any_filters
-from swarm.docker_api.networks import read_network
-from swarm.docker_api.nodes import read_node
+from swarm.docker_api.network_json import read_network
+from swarm.docker_api.node_json import read_node
 from swarm.http.exchange import Exchange, Owed
 from swarm.http.limits import Limits
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response
+from swarm.http.values import Answer, HttpRequest, Refusal, Response
 from swarm.model.ids import ClusterId, RaftId
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings, NodeSpec, ProcessSpec, ServiceSpec, TaskSpec

@@ -11,8 +11,8 @@ import trio.testing
 from attrs import frozen
 
 from swarm.http.limits import Limits
-from swarm.http.messages import Handler
 from swarm.http.server import Server
+from swarm.http.values import Handler
 
 
 @frozen

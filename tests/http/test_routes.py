@@ -7,8 +7,8 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.http.messages import Answer, Body, HttpRequest, Refusal, text_response
 from swarm.http.routes import Found, Route, Routes, split_version
+from swarm.http.values import Answer, Body, HttpRequest, Refusal, text_response
 
 
 class NoBody:

@@ -14,7 +14,8 @@ import trio.testing
 from trio.testing import MockClock
 
 from swarm.http.limits import Limits
-from swarm.http.messages import (
+from swarm.http.server import Server
+from swarm.http.values import (
     Answer,
     HijackedConnection,
     HttpRequest,
@@ -24,7 +25,6 @@ from swarm.http.messages import (
     json_response,
     text_response,
 )
-from swarm.http.server import Server
 from tests.http.client import Client, connected
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarm.model.quote import quoted
-from swarm.model.rules.networks import ALIASES_MAX, NETWORKS_OF_TASK_MAX
+from swarm.model.rules.network_rules import ALIASES_MAX, NETWORKS_OF_TASK_MAX
 from swarm.model.rules.validate import problems
 from swarm.model.specs import (
     ContainerSpec,

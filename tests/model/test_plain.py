@@ -206,7 +206,7 @@ def layout() -> dict[str, str]:
             specs.autoscale,
             specs.order,
             specs.schedule,
-            specs.volumes,
+            specs.driver_volumes,
             copies,
             driver_volumes,
             runs,

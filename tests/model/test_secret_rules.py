@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.model.rules.secrets import FILE_BYTES_MAX, FILES_OF_TASK_MAX, file_problems, use_problems
+from swarm.model.rules.secret_rules import FILE_BYTES_MAX, FILES_OF_TASK_MAX, file_problems, use_problems
 from swarm.model.rules.validate import problems
 from swarm.model.specs import (
     ContainerSpec,

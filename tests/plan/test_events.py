@@ -12,7 +12,7 @@ from swarm.model.ids import FileNumber, Instant
 from swarm.model.objects import ClusterFile, JoinTokens, LimitedToken, ManagerLock, Network
 from swarm.model.specs import ClusterSettings, Replicated, ReplicatedJob, UpdateConfig
 from swarm.model.states import Availability, FailureAction, FileKind, NodeState, Role
-from swarm.plan.events import KINDS, ClusterEvent, events_of, past_events
+from swarm.plan.narration import KINDS, ClusterEvent, events_of, past_events
 from tests.plan.world import World, spec
 
 

@@ -20,7 +20,7 @@ from swarm.ports.packets.mesh_firewalls import MeshFirewalls
 from swarm.ports.packets.reservations import Reservations
 from swarm.ports.packets.wireguard import WireGuard
 from swarm.ports.storage import disk
-from swarm.ports.system import cgroups, processes, usage
+from swarm.ports.system import cgroups, own_usage, processes
 from swarm.ports.system.kernel_tables import kernel_tables
 from swarm.ports.system.process_room import ProcessRoom
 
@@ -90,13 +90,13 @@ def test_a_file_of_the_kernel(text: bytes, tmp_path: Path, monkeypatch: pytest.M
     for module in (disk, machine_net, processes):
         monkeypatch.setattr(module, "read_bytes", read)
     monkeypatch.setattr("swarm.ports.network.links.read_bytes", read)
-    monkeypatch.setattr(usage, "_read", lambda path: text.decode("utf-8", "replace"))
+    monkeypatch.setattr(own_usage, "_read", lambda path: text.decode("utf-8", "replace"))
     assert not Devices().may_change()
     assert not machine_net.has_ipv6()
     assert isinstance(cgroups.hierarchies(), tuple)
     assert processes.memory_of([], 0) == 0 == processes._sizes(7, "status", (b"VmSwap",))
     assert processes.stat(7) is None
-    assert usage.usage_of(tmp_path).started_at == 0.0
+    assert own_usage.usage_of(tmp_path).started_at == 0.0
     assert isinstance(Reservations().keep({("udp", 53)}), dict)
     with suppress(LinkError):
         machine_net.uses_range(system_plane.NODES, "swarm-")

@@ -14,7 +14,7 @@ from attrs import evolve
 
 import swarm
 from swarm.executors.docker.cluster_networks.config import guard_rules, tunnel_names
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import NodeNumber, ServiceId
 from swarm.model.states import Protocol
 from swarm.plan.mesh.addresses import address_rules, content_of_services, without_address_rules

@@ -14,8 +14,8 @@ from attrs import evolve
 from swarm.actors.networks.networks import LINGER_S
 from swarm.actors.store.messages import ProposeChanges
 from swarm.executors.base import Exit, TemporaryError
-from swarm.model.addresses.networks import NetworkPlace
 from swarm.model.addresses.networks_ipv6 import is_ipv6
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.changes import Change, Create, Delete, Kind, Update
 from swarm.model.ids import NodeNumber, Version
 from swarm.model.objects import Network

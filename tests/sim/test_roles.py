@@ -16,7 +16,7 @@ from swarm.ca.key_files import decode_identity
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile
-from swarm.model.rules.secrets import FILE_BYTES_MAX
+from swarm.model.rules.secret_rules import FILE_BYTES_MAX
 from swarm.model.specs import Replicated
 from swarm.model.states import FileKind, Role
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 
 from attrs import field, frozen
 
-from swarm.actors.agent.tasks.volumes import VolumeKeeper
+from swarm.actors.agent.tasks.mounted_volumes import VolumeKeeper
 from swarm.actors.networks.messages import NameServer
 from swarm.actors.pollers import Pollers
 from swarm.actors.tunnel.messages import Underlay

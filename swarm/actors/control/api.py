@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control import networks, views
+from swarm.actors.control import network_requests, views
 from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.driver_volumes import with_driver_volumes
 from swarm.actors.control.driver_volumes_api import DriverVolumesApi
@@ -21,13 +21,13 @@ from swarm.actors.control.nodes_api import NodesApi
 from swarm.actors.control.programs_api import ProgramsApi
 from swarm.actors.control.requests import Read
 from swarm.actors.control.runs_api import RunsApi
-from swarm.actors.control.secrets.secrets import still_newest, with_versions
+from swarm.actors.control.secrets.secret_requests import still_newest, with_versions
 from swarm.actors.control.services import writes
 from swarm.actors.control.services.endpoints import with_endpoint_mode
 from swarm.actors.control.services.ports import with_modes, with_ports
 from swarm.actors.control.services.why import service_why, with_scaling
 from swarm.actors.control.slices import in_slices
-from swarm.actors.control.streams.events import follow_events
+from swarm.actors.control.streams.event_watch import follow_events
 from swarm.actors.control.streams.overview import follow_cluster
 from swarm.actors.control.streams.progress import follow_service
 from swarm.actors.control.volumes_api import VolumesApi
@@ -57,7 +57,7 @@ def accepted(view: StoreView, asked: ServiceSpec, former: Service | None = None)
     """
     settled = with_driver_volumes(view, with_modes(view, asked, former))
     warnings = writes.check_spec(view, settled, None if former is None else former.spec)
-    spec, more = with_endpoint_mode(view, networks.with_networks(view, with_versions(view, settled)))
+    spec, more = with_endpoint_mode(view, network_requests.with_networks(view, with_versions(view, settled)))
     spec = with_ports(view, spec, None if former is None else former.id)
     return spec if former is None else as_stored(spec, former.spec), warnings + more
 
@@ -230,9 +230,9 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
         """Create a network."""
 
         def decide(view: StoreView) -> tuple[Group, Read[networks_api.NetworkCreated]]:
-            network, warnings = networks.new_network(view, request, self._clock.now())
+            network, warnings = network_requests.new_network(view, request, self._clock.now())
             return (Create(network),), lambda after: networks_api.NetworkCreated(
-                networks.find_network(after, network.name), warnings
+                network_requests.find_network(after, network.name), warnings
             )
 
         self._write(turn, decide)
@@ -242,7 +242,7 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
         """Remove networks, and answer with them."""
 
         def decide(view: StoreView) -> tuple[Group, Read[tuple[Network, ...]]]:
-            removed, group = networks.remove_networks(view, request.names)
+            removed, group = network_requests.remove_networks(view, request.names)
             return group, lambda after: removed
 
         self._write(turn, decide)
@@ -252,12 +252,12 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
         self, request: networks_api.ListNetworks, turn: Turn[tuple[networks_api.NetworkView, ...]]
     ) -> None:
         """List all networks."""
-        self._read(turn, request.stale, networks.network_views)
+        self._read(turn, request.stale, network_requests.network_views)
 
     @on(networks_api.InspectNetwork)
     def inspect_network(self, request: networks_api.InspectNetwork, turn: Turn[networks_api.NetworkDetails]) -> None:
         """Get one network in detail."""
-        self._read(turn, False, lambda view: networks.network_details(view, request.name))
+        self._read(turn, False, lambda view: network_requests.network_details(view, request.name))
 
     # --- cluster ---------------------------------------------------------------------------------------------------
     @on(WatchCluster)

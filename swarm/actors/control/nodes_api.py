@@ -1,4 +1,4 @@
-"""Answers operators' requests about nodes, as a part of the actor `control`. `nodes.py` decides."""
+"""Answers operators' requests about nodes, as a part of the actor `control`. `node_requests.py` decides."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control import nodes, views
+from swarm.actors.control import node_requests, views
 from swarm.actors.control.lookup import find_node
 from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorsActor, Read
 from swarm.actors.control.streams.progress import follow_drain
@@ -60,8 +60,8 @@ class NodesApi(OperatorsActor):
         """Replace a node's spec. A demotion is refused if the other managers would lose their quorum."""
 
         async def decide(view: StoreView) -> tuple[Group, None]:
-            group = nodes.update_node(view, request.id, request.version, request.spec)
-            if nodes.is_demotion(find_node(view, request.id), request.spec):
+            group = node_requests.update_node(view, request.id, request.version, request.spec)
+            if node_requests.is_demotion(find_node(view, request.id), request.spec):
                 await self._check_demotion(request.id)
             return group, None
 
@@ -80,7 +80,7 @@ class NodesApi(OperatorsActor):
             node = find_node(view, request.who)
             status = await self._raft.ask(GetRaftStatus(), timeout_s=READ_TIMEOUT_S)
             member = any(one.node_id == node.id for one in status.members)
-            node, group = nodes.remove_node(view, request.who, request.force, self._clock.now(), member=member)
+            node, group = node_requests.remove_node(view, request.who, request.force, self._clock.now(), member=member)
             if member:
                 await self._check_demotion(node.id)
             return group, node
@@ -92,7 +92,7 @@ class NodesApi(OperatorsActor):
         """Take an operator's word that a node is off."""
 
         def decide(view: StoreView) -> tuple[Group, Read[Node]]:
-            node, group = nodes.fence_node(view, request.who, self._clock.now())
+            node, group = node_requests.fence_node(view, request.who, self._clock.now())
             return group, lambda after: after.node(node.id) or node
 
         self._write(turn, decide)
@@ -102,7 +102,7 @@ class NodesApi(OperatorsActor):
         """Have nodes make new keys. They hear of it by their sessions."""
 
         def decide(view: StoreView) -> tuple[Group, Read[tuple[Node, ...]]]:
-            changed = nodes.with_new_keys(view, request.names)
+            changed = node_requests.with_new_keys(view, request.names)
             return tuple([Update(node) for node in changed]), lambda after: changed
 
         self._write(turn, decide)

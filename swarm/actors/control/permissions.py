@@ -25,7 +25,7 @@ from swarm.model.rules.power import powers
 from swarm.model.specs import ContainerSpec, Measure, ServiceSpec
 from swarm.model.states import FileKind, MountType
 from swarm.model.store.view import StoreView
-from swarm.plan.events import ClusterEvent, Subject
+from swarm.plan.narration import ClusterEvent, Subject
 from swarm.plan.schedule.companions import companion_of
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from swarm.model.addresses.mesh import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import SHORT_ID
 from swarm.model.image import image_name
 from swarm.model.objects import Node, Service

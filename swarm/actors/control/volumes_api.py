@@ -1,9 +1,9 @@
-"""Answers operators' requests about volumes, as a part of the actor `control`. `volumes.py` decides."""
+"""Answers operators' requests about volumes, as a part of the actor `control`. `volume_requests.py` decides."""
 
 from __future__ import annotations
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control import copies, volumes
+from swarm.actors.control import copy_requests, volume_requests
 from swarm.actors.control.requests import OperatorsActor, Read
 from swarm.model.changes import Group
 from swarm.model.store.view import StoreView
@@ -22,20 +22,22 @@ class VolumesApi(OperatorsActor):
     @on(api.ListVolumes)
     def list_volumes(self, request: api.ListVolumes, turn: Turn[tuple[api.VolumeView, ...]]) -> None:
         """List all volumes."""
-        self._read(turn, request.stale, volumes.volume_views)
+        self._read(turn, request.stale, volume_requests.volume_views)
 
     @on(api.InspectVolume)
     def inspect_volume(self, request: api.InspectVolume, turn: Turn[api.VolumeView]) -> None:
         """Get one volume."""
-        self._read(turn, False, lambda view: volumes.named_view(view, request.name))
+        self._read(turn, False, lambda view: volume_requests.named_view(view, request.name))
 
     @on(api.UpdateVolume)
     def update_volume(self, request: api.UpdateVolume, turn: Turn[api.VolumeView]) -> None:
         """Say where a volume's data are."""
 
         def decide(view: StoreView) -> tuple[Group, Read[api.VolumeView]]:
-            group = volumes.update_volume(view, request.name, request.homes, self._clock.now())
-            return group, lambda after: volumes.volume_view(after, volumes.find_volume(after, request.name))
+            group = volume_requests.update_volume(view, request.name, request.homes, self._clock.now())
+            return group, lambda after: volume_requests.volume_view(
+                after, volume_requests.find_volume(after, request.name)
+            )
 
         self._write(turn, decide)
 
@@ -44,8 +46,10 @@ class VolumesApi(OperatorsActor):
         """Say how a volume is copied."""
 
         def decide(view: StoreView) -> tuple[Group, Read[api.VolumeView]]:
-            group = copies.set_copies(view, request, self._clock.now())
-            return group, lambda after: volumes.volume_view(after, volumes.find_volume(after, request.name))
+            group = copy_requests.set_copies(view, request, self._clock.now())
+            return group, lambda after: volume_requests.volume_view(
+                after, volume_requests.find_volume(after, request.name)
+            )
 
         self._write(turn, decide)
 
@@ -54,8 +58,12 @@ class VolumesApi(OperatorsActor):
         """Begin to move a volume."""
 
         def decide(view: StoreView) -> tuple[Group, Read[api.VolumeView]]:
-            group = volumes.move_volume(view, request.name, request.node, self._entropy.new(), self._clock.now())
-            return group, lambda after: volumes.volume_view(after, volumes.find_volume(after, request.name))
+            group = volume_requests.move_volume(
+                view, request.name, request.node, self._entropy.new(), self._clock.now()
+            )
+            return group, lambda after: volume_requests.volume_view(
+                after, volume_requests.find_volume(after, request.name)
+            )
 
         self._write(turn, decide)
 
@@ -64,7 +72,7 @@ class VolumesApi(OperatorsActor):
         """Forget volumes, and answer with them."""
 
         def decide(view: StoreView) -> tuple[Group, Read[tuple[api.VolumeView, ...]]]:
-            removed, group = volumes.remove_volumes(view, request.names, request.force)
+            removed, group = volume_requests.remove_volumes(view, request.names, request.force)
             return group, lambda after: removed
 
         self._write(turn, decide)

@@ -1,6 +1,6 @@
 """Which nodes are there: their heartbeats, lost connections and copies.
 
-`plan/nodes/liveness.py` decides about silence and `plan/nodes/copies.py` about copies. This module ends the sessions of
+`plan/nodes/liveness.py` decides about silence and `plan/nodes/clones.py` about copies. This module ends the sessions of
 lost nodes, and gathers the changes of their objects.
 """
 
@@ -17,7 +17,7 @@ from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import ClusterSettings
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.copies import Copies
+from swarm.plan.nodes.clones import Copies
 from swarm.plan.nodes.liveness import BecomesDisconnected, BecomesDown, Liveness, TasksOrphaned
 from swarm.plan.nodes.patience import given_up
 from swarm.ports.clock import Clock

@@ -17,7 +17,7 @@ import trio
 from swarm.http.client import BadAnswer, fetch, read
 from swarm.model.ids import TaskId
 from swarm.model.objects import ClusterFile
-from swarm.model.rules.secrets import FILE_BYTES_MAX
+from swarm.model.rules.secret_rules import FILE_BYTES_MAX
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import EndpointMode, FileKind, PublishMode
 from swarm.model.states import Protocol as PortProtocol

@@ -19,11 +19,11 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.control.lookup import find_node, the_cluster
 from swarm.actors.control.requests import OperatorsActor
 from swarm.actors.doctor.asking import ask, ask_all, examine
-from swarm.actors.doctor.services import used_services
+from swarm.actors.doctor.service_trials import used_services
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.store.messages import ProposeChanges
 from swarm.model.addresses.mesh import TUNNEL_PLUGIN, has_mesh_address
-from swarm.model.addresses.networks import VXLAN_PORT
+from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.objects import Node
 from swarm.model.states import Role
@@ -31,7 +31,7 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.doctor.cluster import MemberState, cluster_findings
 from swarm.plan.doctor.facts import Answer, Check, Finding, Partner, WayFacts
-from swarm.plan.doctor.nodes import Examined, Norm, node_findings, usual_clock_s, with_locked
+from swarm.plan.doctor.node_findings import Examined, Norm, node_findings, usual_clock_s, with_locked
 from swarm.plan.doctor.pairs import WHOLE_MAX, count_all, pairs
 from swarm.plan.doctor.ways import manager_findings, way_findings
 from swarm.plan.doctor.words import DISK_LOAD

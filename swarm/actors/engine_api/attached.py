@@ -18,7 +18,7 @@ from attrs import evolve
 from swarm.actors.engine_api.bridges import BridgeFinder
 from swarm.actors.engine_api.engine import EngineBackend
 from swarm.docker_api.bridges import Bridge, Bridges, container_of_cluster
-from swarm.http.messages import Answer, Handler, HttpRequest, Refusal, Response
+from swarm.http.values import Answer, Handler, HttpRequest, Refusal, Response
 
 OF_ENGINE = frozenset({"", "default", "bridge", "host", "none"})
 """Networks that every engine has."""

@@ -15,8 +15,8 @@ from swarm.actors.engine_api.engine import EngineBackend, Got
 from swarm.docker_api.bridges import Bridge, Bridges, filters_for_engine
 from swarm.docker_api.filters import read_any_filters
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
-from swarm.http.messages import Answer, Handler, HttpRequest, Response, json_response
-from swarm.model.addresses.networks import BRIDGE_PREFIX
+from swarm.http.values import Answer, Handler, HttpRequest, Response, json_response
+from swarm.model.addresses.subnets import BRIDGE_PREFIX
 
 LEADER_S = 1.0
 """Seconds to wait for the cluster. `docker ps` is of use while it has no leader, too."""

@@ -19,7 +19,7 @@ from swarm.actors.engine_api.cluster.cluster import ClusterClient
 from swarm.actors.engine_api.engine import EngineBackend, Got
 from swarm.actors.exec.exec import task_named
 from swarm.actors.exec.tunnel import dial_engine_of
-from swarm.http.messages import Answer, HttpRequest, Refusal
+from swarm.http.values import Answer, HttpRequest, Refusal
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.store.view import StoreView

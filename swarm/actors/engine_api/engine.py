@@ -18,7 +18,7 @@ from attrs import evolve, field, frozen
 
 from swarm.actors.engine_api.versions import Version, read_version, version_text
 from swarm.http.client import BadAnswer, fetch, read
-from swarm.http.messages import (
+from swarm.http.values import (
     Answer,
     Handler,
     Headers,

@@ -28,9 +28,9 @@ from swarm.actors.engine_api.engine import EngineBackend
 from swarm.actors.engine_api.front import Front
 from swarm.actors.serving import Serving, Socket
 from swarm.ca.identity import PeerRole
-from swarm.http.messages import Answer, HttpRequest, Refusal
 from swarm.http.routes import NOT_FOUND, Route
 from swarm.http.server import Server
+from swarm.http.values import Answer, HttpRequest, Refusal
 from swarm.ports.network.net import DialError
 from swarm.ports.storage.paths import CONTAINERS_SOCKET, DOCKER_SOCKET_NAME, NO_SOCKET
 from swarm.ports.storage.state_dir import StateDir

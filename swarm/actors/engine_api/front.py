@@ -14,9 +14,9 @@ from swarm.actors.engine_api.merged import Merged
 from swarm.actors.engine_api.named import WholeNames
 from swarm.actors.engine_api.refusals import refusal_of
 from swarm.actors.engine_api.versions import wrong_version
-from swarm.actors.engine_api.volumes import SharedVolumes
-from swarm.http.messages import Answer, HttpRequest, Refusal, Takeover, refusal_response
+from swarm.actors.engine_api.volume_answers import SharedVolumes
 from swarm.http.routes import NOT_FOUND, Found, Route, Routes
+from swarm.http.values import Answer, HttpRequest, Refusal, Takeover, refusal_response
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import SwarmError
 

@@ -8,7 +8,7 @@ from typing import Any
 import swarm
 from swarm.actors.engine_api.engine import EngineBackend
 from swarm.actors.engine_api.versions import HIGHEST, LOWEST, Version, read_version, version_text
-from swarm.http.messages import Answer, Headers, HttpRequest, Refusal, json_response, text_response
+from swarm.http.values import Answer, Headers, HttpRequest, Refusal, json_response, text_response
 from swarm.ports.system.machine import architecture
 
 PRODUCT = f"28.0.0+swarm{swarm.__version__}"

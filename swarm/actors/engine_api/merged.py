@@ -22,7 +22,7 @@ from swarm.docker_api.bridges import event_of_cluster
 from swarm.docker_api.filters import read_any_filters
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
 from swarm.http.client import BadAnswer
-from swarm.http.messages import JSON_TYPE, Answer, Handler, HttpRequest, Refusal, Response, json_response
+from swarm.http.values import JSON_TYPE, Answer, Handler, HttpRequest, Refusal, Response, json_response
 from swarm.model.ids import is_id
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import SwarmError

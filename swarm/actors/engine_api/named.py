@@ -13,7 +13,7 @@ from attrs import evolve, frozen
 
 from swarm.actors.engine_api.engine import EngineBackend, Got
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NUMBER
-from swarm.http.messages import Answer, Handler, HttpRequest, Refusal, Response
+from swarm.http.values import Answer, Handler, HttpRequest, Refusal, Response
 
 OF_ENGINE = Refusal(404, "this network is the engine's")
 

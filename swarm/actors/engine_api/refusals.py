@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from swarm.http.messages import Refusal
+from swarm.http.values import Refusal
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 OUT_OF_SEQUENCE = "update out of sequence"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from swarm.http.messages import Refusal
+from swarm.http.values import Refusal
 
 Version: TypeAlias = tuple[int, int]
 

@@ -15,7 +15,7 @@ from attrs import define, evolve, field
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.lookup import find_node
 from swarm.actors.control.requests import OperatorsActor
-from swarm.actors.control.secrets.secrets import update_file
+from swarm.actors.control.secrets.secret_requests import update_file
 from swarm.actors.dispatcher.permitted import bounded_text
 from swarm.model.changes import Group
 from swarm.model.ids import NodeId

@@ -1,6 +1,6 @@
 """Gives this node's volumes to other nodes and takes theirs, as the leader says.
 
-The process that moves images moves these bytes, too (`transfer/volumes.py`).
+The process that moves images moves these bytes, too (`transfer/volume_data.py`).
 """
 
 from __future__ import annotations

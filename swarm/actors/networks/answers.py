@@ -34,8 +34,8 @@ from swarm.actors.networks.dns import (
     read_addresses,
     replies_to,
 )
-from swarm.model.addresses.networks import NetworkPlace
 from swarm.model.addresses.networks_ipv6 import is_ipv6
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import is_id
 from swarm.plan.networks.names import TASKS_PREFIX, Found, addresses_for
 from swarm.ports.network.dns_net import Asked

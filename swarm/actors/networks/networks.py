@@ -26,7 +26,7 @@ from swarm.actors.networks.parts import Joins, NetworkRecord, Part, cancel
 from swarm.actors.tunnel.messages import Underlay, Wanted
 from swarm.executors.abilities import KnowsAskers, Networking
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.names import KnownNetwork, NameTable, NetworkPeer
 from swarm.ports.entropy import Entropy

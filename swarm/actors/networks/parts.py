@@ -10,7 +10,7 @@ from attrs import define
 
 from swarm.actors.networks.messages import JoinNetworks
 from swarm.executors.base import ExecutorError
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.plan.networks.names import NameTable, NetworkPeer
 from swarm.ports.storage.task_store import TaskStore
 from swarm.runtime import ErrorCode, Later, SwarmError

@@ -30,7 +30,7 @@ from swarm.actors.networks.answers import (
 from swarm.actors.networks.dns import Code, Question, code_of, is_query, read_question, renamed
 from swarm.actors.networks.messages import FindAsker
 from swarm.executors.abilities import Asker
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.dns_net import Asked, CannotListen, DnsNet
 from swarm.runtime.backoff import growing_pause_s

@@ -48,7 +48,7 @@ under load takes twice as long (measured: p50 32 ms against 17 ms)."""
 
 Notify = Callable[[dict[str, str]], None]
 ServeCopies = Callable[[str], Awaitable[None]]
-"""Serves typed commands beside the local socket, whose path it gets; see `copies.py`."""
+"""Serves typed commands beside the local socket, whose path it gets; see `forks.py`."""
 
 
 async def collect_young() -> None:

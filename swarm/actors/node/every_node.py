@@ -18,7 +18,7 @@ from swarm.actors.agent.agent import Agent
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.finder import Managers
 from swarm.actors.agent.messages import DescribeAgain
-from swarm.actors.agent.tasks.volumes import VolumeKeeper
+from swarm.actors.agent.tasks.mounted_volumes import VolumeKeeper
 from swarm.actors.context import NodeContext
 from swarm.actors.doctor.drills import Drills
 from swarm.actors.doctor.examiner import ACTOR as EXAMINER

@@ -25,9 +25,9 @@ from swarm.actors.web.health import Health
 from swarm.actors.web.web import Pages
 from swarm.ca.unlock_key import UnlockKeyError, parse_unlock_key
 from swarm.docker_api.came import Came
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.http.routes import Route
 from swarm.http.server import Server
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.model.ids import Instant
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError

@@ -24,8 +24,8 @@ from swarm.actors.node.machine import Machine, open_machine
 from swarm.actors.node.outside import Outside, about_machine, either, serve_outside, swarm_info
 from swarm.actors.node.role_states import innermost
 from swarm.docker_api.entering import DEFAULT_LISTEN, Addresses, Interfaces, read_founding, read_joining
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_response, refusal_response
 from swarm.http.routes import Route
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response, refusal_response
 from swarm.ports.network.net import DialError
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.node import NodeStatusView

@@ -44,8 +44,8 @@ from swarm.ports.storage.task_store import SqliteTaskStore, TaskStore
 from swarm.ports.storage.volume_drivers import MachineDrivers, VolumeDrivers
 from swarm.ports.system.checkup import check_machine
 from swarm.ports.system.inside import why_not_found
+from swarm.ports.system.own_usage import Usage, usage_of
 from swarm.ports.system.standstill import family, stand_still
-from swarm.ports.system.usage import Usage, usage_of
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.addresses import split_address
 from swarm.wire.local import PATH_BYTES_MAX, LocalListener, listen_local, open_socket

@@ -9,7 +9,7 @@ import trio
 from attrs import evolve, frozen
 
 from swarm.model.addresses.mesh import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN, has_mesh_address
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.addresses.tunnels import HEADERS_BYTES
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.specs import TunnelKey

@@ -30,7 +30,7 @@ from swarm.model.states import HALTED, UNDER_WAY, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.tally import ServiceTally, Tally
 from swarm.plan.usage import Usages
-from swarm.ports.system.usage import Usage
+from swarm.ports.system.own_usage import Usage
 from swarm.wire.messages.node import NodeStatusView
 
 SERVICES_MAX = 1_000

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from ipaddress import ip_address
 
-from swarm.http.messages import HttpRequest, Refusal
+from swarm.http.values import HttpRequest, Refusal
 
 LOCALHOST = "localhost"
 OWN_SITE = ("", "none", "same-origin")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 
 from swarm.ca.identity import PeerRole
-from swarm.http.messages import Answer, HttpRequest, text_response
 from swarm.http.routes import Route
+from swarm.http.values import Answer, HttpRequest, text_response
 from swarm.wire.messages.node import NodeStatusView
 
 READY = "ready"

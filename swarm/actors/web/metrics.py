@@ -22,8 +22,8 @@ from swarm.actors.web import families
 from swarm.actors.web.exposition import OPENMETRICS_TYPE, PLAIN_TYPE, MetricFamily, wants_openmetrics, written
 from swarm.actors.web.health import why_not_ready
 from swarm.executors.abilities import PullsImages
-from swarm.http.messages import JSON_TYPE, Answer, HttpRequest, Response
 from swarm.http.routes import NOT_FOUND, Route
+from swarm.http.values import JSON_TYPE, Answer, HttpRequest, Response
 from swarm.plan.progress.tally import Tally
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import SwarmError

@@ -18,9 +18,9 @@ from swarm.actors.serving import Serving, Socket
 from swarm.actors.web.guard import refusal_of_stranger
 from swarm.actors.web.health import Health
 from swarm.actors.web.metrics import Scrapes
-from swarm.http.messages import Answer, HttpRequest, Refusal
 from swarm.http.routes import Route, Routes
 from swarm.http.server import Server
+from swarm.http.values import Answer, HttpRequest, Refusal
 from swarm.ports.storage.node_file import NodeFile
 from swarm.runtime.actor import Actor
 from swarm.runtime.errors import SwarmError

@@ -11,7 +11,7 @@ from swarm.commands import output
 from swarm.commands.cluster.locks import KEEP_THE_KEY
 from swarm.commands.context import Context, fail, usage
 from swarm.commands.parse import duration_s
-from swarm.model.addresses.networks import CHOSEN_PREFIX, VXLAN_PORT
+from swarm.model.addresses.subnets import CHOSEN_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -13,7 +13,7 @@ from swarm.commands.compose.scope import HOST, ComposeScope
 from swarm.commands.compose.source.text import Text
 from swarm.commands.parse import port_address, size_bytes
 from swarm.model.mounts import group_of
-from swarm.model.rules.secrets import MODE_MAX
+from swarm.model.rules.secret_rules import MODE_MAX
 from swarm.model.specs import CREATED, EXTERNAL, NONRECURSIVE, PROPAGATIONS, FileUse, Mount, NetworkUse, Port
 from swarm.model.states import FileKind, MountType, Protocol, PublishMode
 

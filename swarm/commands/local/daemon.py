@@ -20,7 +20,7 @@ import click
 from swarm.commands import output
 from swarm.commands.cluster.locks import KEEP_THE_KEY
 from swarm.commands.context import ExitCode, exit_of, read_secret, stop, usage
-from swarm.commands.copies import copies_path, identity
+from swarm.commands.fork_client import copies_path, identity
 from swarm.commands.local.hiding import is_in_process_list
 from swarm.commands.local.options import StartOptions, absolute, check, check_address, config_of
 from swarm.commands.outside_root import with_absolute_cacert
@@ -80,8 +80,8 @@ def _hide_typed_token(token: str | None) -> None:
 def _run(options: StartOptions, address: str | None, token: str | None) -> None:
     """Run the daemon in this process until it is stopped."""
     from swarm.actors.context import JoinTarget
-    from swarm.actors.node.copies import serve_copies
     from swarm.actors.node.daemon import run_daemon
+    from swarm.actors.node.forks import serve_copies
 
     notify = _notifier()
     config = config_of(options, None if address is None or token is None else JoinTarget(address, token))

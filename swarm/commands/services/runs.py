@@ -10,7 +10,7 @@ from swarm.commands.progress import Wait, interrupted
 from swarm.model.ids import TaskId
 from swarm.model.objects import Service
 from swarm.model.runs import Run, RunState
-from swarm.plan.events import Subject
+from swarm.plan.narration import Subject
 from swarm.ports.clock import pause
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.log_lines import AGAIN

@@ -13,13 +13,13 @@ from swarm.commands.context import Context, fail, read_secret, typed_name, usage
 from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.reading import PAYLOAD_BYTES_MAX, read_at_most, why_unreadable
+from swarm.commands.services.digests import resolved, with_credentials
 from swarm.commands.services.fields import spec_fields
-from swarm.commands.services.images import resolved, with_credentials
 from swarm.commands.services.many import confirm_many
 from swarm.commands.services.scaling import step_text
 from swarm.commands.services.spec import changed_spec, new_spec, scaled_spec
 from swarm.commands.services.task_table import print_tasks
-from swarm.commands.services.usage import with_usage
+from swarm.commands.services.usage_columns import with_usage
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Revision
 from swarm.model.specs import ServiceSpec

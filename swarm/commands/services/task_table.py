@@ -8,7 +8,7 @@ from functools import partial
 from swarm.commands import listing, output
 from swarm.commands.context import Context
 from swarm.commands.listing import Listing
-from swarm.commands.services.usage import usage_texts
+from swarm.commands.services.usage_columns import usage_texts
 from swarm.model.ids import Instant
 from swarm.model.image import image_name
 from swarm.model.states import TaskState

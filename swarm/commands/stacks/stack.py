@@ -22,7 +22,7 @@ from swarm.commands.context import Context, ExitCode, stop
 from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.secrets import warn_of_new_line
-from swarm.commands.services.images import resolved, with_credentials
+from swarm.commands.services.digests import resolved, with_credentials
 from swarm.commands.services.services import change, print_services, tell_warnings
 from swarm.commands.services.task_table import print_tasks
 from swarm.commands.stacks.plan import (

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from hmac import compare_digest
 
-from swarm.http.messages import Headers, HttpRequest, Refusal
+from swarm.http.values import Headers, HttpRequest, Refusal
 
 OWN_NAMES = frozenset(("localhost", "127.0.0.1", "[::1]"))
 """Names under which a browser reaches this machine, and nothing else. The port may be another one, as behind `ssh -L`."""

@@ -12,11 +12,11 @@ from attrs import fields, frozen
 
 from swarm.actors.control.tables import mode_name, ports_text, runs_text
 from swarm.commands.output import size
-from swarm.commands.services.usage import cpu_text
+from swarm.commands.services.usage_columns import cpu_text
 from swarm.model.image import image_name
 from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, Role, TaskState, UpdateState
 from swarm.model.usage import TaskUsage
-from swarm.plan.events import Action, ClusterEvent, Subject
+from swarm.plan.narration import Action, ClusterEvent, Subject
 from swarm.wire.messages.control import NodeView, ServiceView, TaskView
 from swarm.wire.messages.overview import ClusterChanges
 

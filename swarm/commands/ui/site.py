@@ -24,8 +24,8 @@ from swarm.commands.ui.guard import HEADERS, refusal_of
 from swarm.commands.ui.rows import page_changes
 from swarm.commands.ui.why import grouped
 from swarm.executors.base import Stream
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, Takeover, json_response, refusal_response
 from swarm.http.routes import Route, Routes
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, Takeover, json_response, refusal_response
 from swarm.model.ids import NodeId
 from swarm.model.objects import Revision
 from swarm.model.store.node_names import author_in, names_of

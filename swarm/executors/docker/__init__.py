@@ -22,11 +22,16 @@ def __getattr__(name: str) -> Any:
     return getattr(executor, name)
 
 
-# Released module names that still work, by their new room.
+# Released module names that still work, and where each is.
 _RELEASED = {
-    "cluster_networks": {"askers": "askers", "config": "network_config", "networks": "networks"},
-    "connection": {name: name for name in ("client", "context", "engine", "refusals", "streams")},
+    "askers": "cluster_networks.askers",
+    "network_config": "cluster_networks.config",
+    "networks": "cluster_networks.networks",
+    "copies": "lookalikes",
+    "events": "engine_events",
+    "images": "pulls",
+    "volumes": "task_volumes",
+    **{name: f"connection.{name}" for name in ("client", "context", "engine", "refusals", "streams")},
 }
-for _room, _names in _RELEASED.items():
-    for _new, _old in _names.items():
-        keep(f"{__name__}.{_old}", f"{__name__}.{_room}.{_new}")
+for _old, _new in _RELEASED.items():
+    keep(f"{__name__}.{_old}", f"{__name__}.{_new}")

@@ -14,7 +14,7 @@ from swarm.executors.base import TemporaryError
 from swarm.executors.docker.connection.calls import EngineCalls, Hijacked, refusal
 from swarm.executors.programs import Copy, FileStat, Lending, Output
 from swarm.http.client import BadAnswer
-from swarm.http.messages import Response
+from swarm.http.values import Response
 
 DIRECTORY_BIT = 1 << 31
 """A directory in the modes of Go, which the engine reports."""

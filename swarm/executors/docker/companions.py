@@ -10,7 +10,7 @@ from attrs import define
 from swarm.executors.base import TemporaryError, Workload
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_SERVICE_NAME, LABEL_TASK_ID, LABEL_TASK_NAME
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.executors.docker.events import Changes
+from swarm.executors.docker.engine_events import Changes
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
 

@@ -34,21 +34,21 @@ from swarm.executors.docker.config import (
 )
 from swarm.executors.docker.connection.calls import EngineCalls
 from swarm.executors.docker.connection.engine import Engine, remedy
+from swarm.executors.docker.container_programs import ContainerPrograms
 from swarm.executors.docker.controller import DockerController
-from swarm.executors.docker.copies import is_copy
-from swarm.executors.docker.events import Changes, EventStream, list_containers
-from swarm.executors.docker.images import Images
+from swarm.executors.docker.engine_events import Changes, EventStream, list_containers
 from swarm.executors.docker.inspected import is_running
 from swarm.executors.docker.listings import Listings
+from swarm.executors.docker.lookalikes import is_copy
 from swarm.executors.docker.making import Services
 from swarm.executors.docker.output import ContainerLogs, Pump
-from swarm.executors.docker.programs import ContainerPrograms
+from swarm.executors.docker.pulls import Images
 from swarm.executors.docker.removal import insisting, remove_container
 from swarm.executors.docker.stats import Stats
 from swarm.executors.guards import Guarding
 from swarm.executors.measuring import Consumption
 from swarm.executors.template import expand_workload
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.powers import GPU
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform

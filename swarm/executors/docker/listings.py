@@ -17,7 +17,7 @@ from attrs import define, field
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.config import LABEL_SERVICE_ID
 from swarm.executors.docker.connection.engine import Engine
-from swarm.executors.docker.events import list_containers
+from swarm.executors.docker.engine_events import list_containers
 from swarm.model.ids import ServiceId
 
 Listed: TypeAlias = Sequence[Mapping[str, Any]]

@@ -22,17 +22,17 @@ from swarm.executors.docker.config import (
     with_network_mode,
 )
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.executors.docker.events import Changes
+from swarm.executors.docker.container_programs import ContainerPrograms
+from swarm.executors.docker.engine_events import Changes
 from swarm.executors.docker.inspected import (
     CREATED,
     first_ids,
 )
 from swarm.executors.docker.listings import Listings
 from swarm.executors.docker.output import Pump
-from swarm.executors.docker.programs import ContainerPrograms
-from swarm.executors.docker.volumes import make_volumes, volumes_left, volumes_of_image, with_volumes
+from swarm.executors.docker.task_volumes import make_volumes, volumes_left, volumes_of_image, with_volumes
 from swarm.executors.files import hand_over
-from swarm.model.addresses.networks import bridge_name
+from swarm.model.addresses.subnets import bridge_name
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
 from swarm.ports.storage.disk import make_directory

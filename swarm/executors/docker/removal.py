@@ -11,7 +11,7 @@ import trio
 
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.executors.docker.volumes import volumes_of
+from swarm.executors.docker.task_volumes import volumes_of
 
 if TYPE_CHECKING:
     from docker import APIClient

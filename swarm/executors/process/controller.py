@@ -29,7 +29,7 @@ from swarm.executors.process.health import HealthProbe, has_test, rhythm_of
 from swarm.executors.process.launch import Launch, stop_signal_number
 from swarm.executors.process.layout import Layout
 from swarm.executors.process.output import Output
-from swarm.executors.process.programs import Neighbourhood, ProgramBeside
+from swarm.executors.process.process_programs import Neighbourhood, ProgramBeside
 from swarm.executors.process.record import TaskRecord
 from swarm.executors.process.remains import Remains
 from swarm.executors.process.shim import RECORD_FD, Stage, is_not_yet_the_command

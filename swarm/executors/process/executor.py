@@ -22,7 +22,7 @@ from swarm.executors.process.census import Census
 from swarm.executors.process.controller import ProcessController
 from swarm.executors.process.launch import TASK_ID_VARIABLE, Launch, prepare_check, prepare_launch
 from swarm.executors.process.layout import Layout
-from swarm.executors.process.programs import Neighbourhood
+from swarm.executors.process.process_programs import Neighbourhood
 from swarm.executors.process.remains import Remains
 from swarm.executors.process.shim import RECORD_FD, SHELL, is_supervisor
 from swarm.executors.process.tending import tend

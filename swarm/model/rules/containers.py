@@ -13,7 +13,7 @@ from difflib import get_close_matches
 
 from swarm.model.mounts import group_of
 from swarm.model.quote import brief, quoted
-from swarm.model.rules.networks import is_address
+from swarm.model.rules.network_rules import is_address
 from swarm.model.specs import ANYWHERE, CREATED, EXTERNAL, NONRECURSIVE, PROPAGATIONS, ContainerSpec, LogDriver, Mount
 from swarm.model.spelling import capability, host_entries, path_of, ulimit
 from swarm.model.states import MountType, NetworkMode

@@ -13,7 +13,7 @@ from itertools import chain, islice
 from signal import Signals
 from zoneinfo import ZoneInfo, available_timezones
 
-from swarm.model.addresses.networks import PREFIX_MAX, PREFIX_MIN, pool_problem
+from swarm.model.addresses.subnets import PREFIX_MAX, PREFIX_MIN, pool_problem
 from swarm.model.constraints import ConstraintError, key_problem, parse
 from swarm.model.crontab import times_of
 from swarm.model.image import image_problem
@@ -21,9 +21,9 @@ from swarm.model.labels import STOP_DELAY_LABEL, stop_delay_s
 from swarm.model.quote import quoted
 from swarm.model.rules.containers import engine_problems, log_problems
 from swarm.model.rules.limits import length_problems
-from swarm.model.rules.networks import is_address, network_use_problems, resolver_problems
+from swarm.model.rules.network_rules import is_address, network_use_problems, resolver_problems
 from swarm.model.rules.scaling import at_most_one_problems, scaling_problems
-from swarm.model.rules.secrets import use_problems
+from swarm.model.rules.secret_rules import use_problems
 from swarm.model.shares import login_problem
 from swarm.model.specs import (
     ClusterSettings,

@@ -6,6 +6,7 @@ Durations are seconds, sizes are bytes, CPU is nano-CPUs (10**9 is one core).
 """
 
 from swarm.model.specs.autoscale import Autoscale, Measure, ScaleMetric
+from swarm.model.specs.driver_volumes import DriverDescription, DriverVolumeSpec, Topology
 from swarm.model.specs.nodes import (
     FIRST_VERSION,
     FOUNDING_HEARTBEAT_S,
@@ -60,7 +61,6 @@ from swarm.model.specs.services import (
     TaskSpec,
     UpdateConfig,
 )
-from swarm.model.specs.volumes import DriverDescription, DriverVolumeSpec, Topology
 
 __all__ = [
     "ANYWHERE",

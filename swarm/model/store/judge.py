@@ -11,7 +11,7 @@ from typing import TypeAlias, TypeVar, cast
 
 from attrs import evolve
 
-from swarm.model.addresses.networks import overlap
+from swarm.model.addresses.subnets import overlap
 from swarm.model.changes import (
     Advance,
     Assign,

@@ -21,13 +21,13 @@ from swarm.model.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.store.idset import PrefixIndex, each, with_id, without_id
-from swarm.model.store.networks import NetworkTable
+from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published import PublishedTable
-from swarm.model.store.secrets import FileTable
+from swarm.model.store.secret_table import FileTable
 from swarm.model.store.sharing import SharedSpecs
-from swarm.model.store.usage import NO_USAGE, NodeTasks, RevisionUse
+from swarm.model.store.sums import NO_USAGE, NodeTasks, RevisionUse
 from swarm.model.store.views import Lineage, PendingTasks, ServiceSlots, ServiceTasks
-from swarm.model.store.volumes import VolumeTable
+from swarm.model.store.volume_table import VolumeTable
 
 _with_ids = copier_of(Task, "service_id", "node_id")
 

@@ -15,10 +15,10 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Ver
 from swarm.model.objects import Cluster, Node, Revision, Service, Task
 from swarm.model.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
-from swarm.model.store.networks import NetworkTable
+from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published import PublishedTable
-from swarm.model.store.secrets import FileTable
-from swarm.model.store.volumes import VolumeTable
+from swarm.model.store.secret_table import FileTable
+from swarm.model.store.volume_table import VolumeTable
 
 
 class StoreView(Protocol):

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from swarm.model.ids import RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task
 from swarm.model.store.idset import EMPTY, IdSet, each
-from swarm.model.store.usage import RevisionUse
+from swarm.model.store.sums import RevisionUse
 
 
 class Lineage:

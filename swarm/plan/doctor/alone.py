@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from attrs import frozen
 
 from swarm.plan.doctor.facts import Check, Finding
-from swarm.plan.doctor.nodes import Examined, Norm, node_findings
+from swarm.plan.doctor.node_findings import Examined, Norm, node_findings
 from swarm.plan.doctor.words import LOCKED, START, UNLOCK
 
 

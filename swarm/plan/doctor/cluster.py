@@ -12,7 +12,7 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.states import NodeState, Role
 from swarm.plan.doctor.facts import Answer, Check, Finding
-from swarm.plan.doctor.nodes import Examined
+from swarm.plan.doctor.node_findings import Examined
 from swarm.plan.doctor.words import DISK_LOAD, UNLOCK, listed, typed
 from swarm.plan.nodes.root import has_moved
 

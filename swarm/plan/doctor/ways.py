@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from attrs import frozen
 
 from swarm.model.addresses.mesh import DEVICE, MESH_MTU, TUNNEL_DEVICES, TUNNEL_PORTS
-from swarm.model.addresses.networks import VXLAN_PORT
+from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId
 from swarm.model.states import Role
 from swarm.plan.doctor.facts import Answer, Check, Finding, WayFacts
-from swarm.plan.doctor.nodes import Examined
+from swarm.plan.doctor.node_findings import Examined
 from swarm.plan.doctor.sources import let_in, trusted
 from swarm.plan.doctor.words import listed, shortened, typed
 

@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from attrs import frozen
 
-from swarm.model.addresses.networks import VXLAN_PORT
+from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId, NodeNumber, ServiceId
 from swarm.model.states import Protocol
 from swarm.plan.networks.names import NetworkPeer

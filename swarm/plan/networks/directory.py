@@ -19,7 +19,7 @@ from typing import TypeAlias
 from attrs import define, evolve, field
 
 from swarm.model.addresses.mesh import TUNNEL_PLUGIN
-from swarm.model.addresses.networks import NETWORK_PLUGIN, number_max, place_of
+from swarm.model.addresses.subnets import NETWORK_PLUGIN, number_max, place_of
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, Service, Task, TaskAddress, revision_key

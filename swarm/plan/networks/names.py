@@ -16,7 +16,7 @@ from typing import TypeAlias
 from attrs import frozen
 
 from swarm.model.addresses import networks_ipv6
-from swarm.model.addresses.networks import NetworkPlace, virtual_address
+from swarm.model.addresses.subnets import NetworkPlace, virtual_address
 from swarm.model.ids import NO_NODE, NodeId, NodeNumber, Slot
 from swarm.model.specs import TunnelKey
 

@@ -13,7 +13,7 @@ from zlib import crc32
 from attrs import evolve
 
 from swarm.model.addresses import networks_ipv6
-from swarm.model.addresses.networks import virtual_address, virtual_max
+from swarm.model.addresses.subnets import virtual_address, virtual_max
 from swarm.model.objects import Network, Service, TaskAddress
 from swarm.model.states import EndpointMode
 from swarm.model.store.view import StoreView

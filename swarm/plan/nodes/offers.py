@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from attrs import evolve
 
 from swarm.model.addresses.mesh import MESH_PLUGIN
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.specs import NodeDescription
 
 NOT_ROOT = "the node does not run as root"

@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 
 from swarm.model import generic
 from swarm.model.addresses.mesh import MESH_PLUGIN, TUNNEL_PLUGIN
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.constraints import Constraint
 from swarm.model.ids import NO_NODE, NodeId, ServiceId
 from swarm.model.objects import Node, Task
@@ -23,10 +23,10 @@ from swarm.model.states import NodeState, Origin, Role, UpdateState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.offers import why_without
+from swarm.plan.schedule.by_volume import by_stay
 from swarm.plan.schedule.filters import Filter, failures, missing_devices, missing_plugins, obstacle, refused
 from swarm.plan.schedule.need import Demand, Need, demand_of
 from swarm.plan.schedule.room import Room
-from swarm.plan.schedule.volumes import by_stay
 from swarm.plan.schedule.words import cores, size
 from swarm.plan.volumes.homes import Stay
 

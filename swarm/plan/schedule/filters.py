@@ -13,7 +13,7 @@ from heapq import nsmallest
 
 from swarm.model import generic
 from swarm.model.addresses.mesh import MESH_PLUGIN, NUMBER_MAX, TUNNEL_PLUGIN, has_mesh_address
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.objects import Node
 from swarm.model.reasons import Blocked
 from swarm.model.resources import HostPort

@@ -10,6 +10,7 @@ from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import TaskState
 from swarm.plan.schedule import report
+from swarm.plan.schedule.by_volume import by_stay, claim, why_not_there
 from swarm.plan.schedule.companions import companion_of, is_bound
 from swarm.plan.schedule.filters import no_node_text
 from swarm.plan.schedule.memory import PendingGroup
@@ -17,7 +18,6 @@ from swarm.plan.schedule.need import Demand
 from swarm.plan.schedule.place import Pour
 from swarm.plan.schedule.pools import GroupStanding, Pool
 from swarm.plan.schedule.turn import Turn
-from swarm.plan.schedule.volumes import by_stay, claim, why_not_there
 
 EXPLAIN_AGAIN_S = 1.0
 """Seconds between two updates of a blocked group's explanation."""

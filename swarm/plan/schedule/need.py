@@ -27,7 +27,7 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import MountType
-from swarm.model.store.networks import NetworkTable
+from swarm.model.store.network_table import NetworkTable
 from swarm.model.versions import spec_version
 from swarm.plan.volumes.homes import Stay
 

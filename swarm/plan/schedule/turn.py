@@ -12,9 +12,9 @@ from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import GenericResource
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
+from swarm.plan.schedule.by_volume import Claims
 from swarm.plan.schedule.filters import failure, obstacle
 from swarm.plan.schedule.memory import SchedulerMemory
-from swarm.plan.schedule.volumes import Claims
 
 PLACEMENTS_A_PLAN = 1000
 """Most changes of one plan: about 5 ms to decide on them, and as much again to apply them."""

@@ -14,7 +14,7 @@ from ipaddress import IPv4Interface
 
 import trio
 
-from swarm.model.addresses.networks import bridge_name, place_of
+from swarm.model.addresses.subnets import bridge_name, place_of
 from swarm.model.ids import NodeNumber
 from swarm.model.objects import Network
 

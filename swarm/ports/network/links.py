@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 import trio
 from attrs import frozen
 
-from swarm.model.addresses.networks import VXLAN_PORT
+from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.plan.nodes.offers import NOT_ROOT
 from swarm.ports import threads
 from swarm.ports.network import netlink

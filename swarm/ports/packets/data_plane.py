@@ -8,7 +8,7 @@ from typing import Protocol
 
 from attrs import field, frozen
 
-from swarm.model.addresses.networks import VXLAN_PORT
+from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeNumber
 from swarm.plan.mesh.content import Content
 from swarm.plan.mesh.entries import PortKey

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from swarm.model.addresses.networks import NETWORK_PLUGIN, NetworkPlace, place_of
 from swarm.model.addresses.networks_ipv6 import is_ipv6
+from swarm.model.addresses.subnets import NETWORK_PLUGIN, NetworkPlace, place_of
 from swarm.model.addresses.tunnels import tunnel_addresses
 from swarm.model.ids import NodeId
 from swarm.model.objects import Network, Task

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.plan.networks.names import NameTable
 
 

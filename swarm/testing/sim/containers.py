@@ -13,7 +13,7 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import NETWORK_PLUGIN, Executor, Running, TemporaryError
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskAddress
 from swarm.model.specs import NodeDescription

@@ -12,7 +12,7 @@ from swarm.executors.base import Controller, Executor, Exit, LogLine, LogOptions
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
 from swarm.executors.programs import Copy, FileStat, Program, RunningProgram, RunsPrograms
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import TaskId
 from swarm.model.specs import NodeDescription
 from swarm.testing.sim.images import SharingExecutor

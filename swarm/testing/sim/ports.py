@@ -16,7 +16,7 @@ from swarm.actors.networks.messages import NameServer
 from swarm.executors.abilities import Balancing, Networking, SharesImages
 from swarm.executors.base import Executor
 from swarm.executors.registry import Executors
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import NodeNumber
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.networks.names import NameTable
@@ -32,8 +32,8 @@ from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.storage.task_files import TaskFiles
 from swarm.ports.storage.task_store import TaskStore
 from swarm.ports.storage.volume_drivers import VolumeDrivers
+from swarm.ports.system.own_usage import Usage
 from swarm.ports.system.standstill import BEGINS_S
-from swarm.ports.system.usage import Usage
 from swarm.testing.sim.deterministic import PROCESS, continue_process, stop_process
 from swarm.testing.sim.dialling import SimNet
 from swarm.testing.sim.disk import SimFiles, SimLog, SimTaskFiles, SimTaskRecord

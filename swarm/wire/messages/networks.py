@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from attrs import asdict, field, frozen
 
-from swarm.model.addresses.networks import NetworkSpec
+from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.objects import Network
 from swarm.model.specs import Labels
 from swarm.runtime.message import Request

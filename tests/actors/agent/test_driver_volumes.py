@@ -10,7 +10,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.agent.tasks.volumes import LeaderFinder, VolumeKeeper
+from swarm.actors.agent.tasks.mounted_volumes import LeaderFinder, VolumeKeeper
 from swarm.model.driver_volumes import Claim, DriverVolume, VolumeOwner
 from swarm.model.ids import NodeId, Slot
 from swarm.model.specs import DriverVolumeSpec

@@ -7,12 +7,12 @@ from typing import Any, cast
 import pytest
 import trio
 
+from swarm.actors.agent.measuring import MeasuredTask, UsageKeeper, own_address
 from swarm.actors.agent.session import SessionUp
-from swarm.actors.agent.usage import MeasuredTask, UsageKeeper, own_address
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
-from swarm.http.messages import Answer, HttpRequest, text_response
 from swarm.http.server import Server
+from swarm.http.values import Answer, HttpRequest, text_response
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.specs import ContainerSpec, Measure, ProcessSpec, ScaleMetric, ServiceSpec, TaskSpec

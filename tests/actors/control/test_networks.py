@@ -7,11 +7,11 @@ from ipaddress import IPv6Network
 import pytest
 from attrs import evolve
 
-from swarm.actors.control import networks, nodes
+from swarm.actors.control import network_requests, node_requests
 from swarm.actors.control.lookup import find_service
 from swarm.actors.control.services import writes
 from swarm.model.addresses.mesh import TUNNEL_PLUGIN
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Advance, Create, Update
 from swarm.model.ids import NodeNumber, RaftId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import ManagerStatus, Network, NodeStatus, TaskAddress, TaskStatus, UpdateStatus
@@ -37,18 +37,18 @@ class NetworksWorld(World):
     """A store with networks, and services whose containers are on them."""
 
     def create(self, name: str = "backend", subnet: str = "", **labels: str) -> tuple[Network, tuple[str, ...]]:
-        network, warnings = networks.new_network(self.store, CreateNetwork(name, subnet, labels), NOW)
+        network, warnings = network_requests.new_network(self.store, CreateNetwork(name, subnet, labels), NOW)
         self.apply((Create(network),))
-        return networks.find_network(self.store, name), warnings
+        return network_requests.find_network(self.store, name), warnings
 
     def using(self, name: str, *uses: NetworkUse) -> ServiceId:
         """Create a service as the API does."""
         writes.check_spec(self.store, on(name, *uses))
-        return self.service(networks.with_networks(self.store, on(name, *uses)))
+        return self.service(network_requests.with_networks(self.store, on(name, *uses)))
 
     def change(self, name: str, *uses: NetworkUse) -> None:
         service = find_service(self.store, name)
-        spec = networks.with_networks(self.store, on(name, *uses))
+        spec = network_requests.with_networks(self.store, on(name, *uses))
         self.apply(writes.update_service(self.store, service.id, service.version, spec, ME, NOW))
 
     def running(self, service: ServiceId, slot: int, node: str, address: str, network: str = "backend") -> TaskId:
@@ -58,7 +58,7 @@ class NetworksWorld(World):
         return task
 
     def remove(self, *names: str) -> tuple[Network, ...]:
-        removed, group = networks.remove_networks(self.store, names)
+        removed, group = network_requests.remove_networks(self.store, names)
         self.apply(group)
         return removed
 
@@ -83,17 +83,19 @@ def described(name: str, *plugins: tuple[str, str], generations: tuple[int, ...]
 
 def test_a_network_says_which_nodes_keep_it_from_being_encrypted(world: NetworksWorld) -> None:
     world.create("plain")
-    encrypted, _ = networks.new_network(world.store, CreateNetwork("vault", is_encrypted=True), NOW)
+    encrypted, _ = network_requests.new_network(world.store, CreateNetwork("vault", is_encrypted=True), NOW)
     world.apply((Create(encrypted),))
 
     def shown() -> list[str]:
-        return [view.encryption for view in networks.network_views(world.store)]
+        return [view.encryption for view in network_requests.network_views(world.store)]
 
     assert shown() == ["", "encrypted"]
     world.node("w1", description=described("w1", NETWORK_PLUGIN))
     assert shown() == ["no", "encrypted"]
     world.node("w2", description=described("w2", NETWORK_PLUGIN, TUNNEL_PLUGIN))
-    assert shown()[0] == networks.network_details(world.store, "plain").encryption == "partly: w1 has no WireGuard"
+    assert (
+        shown()[0] == network_requests.network_details(world.store, "plain").encryption == "partly: w1 has no WireGuard"
+    )
     for name in ("w3", "w4", "w5"):
         world.node(name, description=described(name, NETWORK_PLUGIN))
     assert shown()[0] == "partly: w1, w3, w4 and 1 more have no WireGuard"
@@ -101,28 +103,30 @@ def test_a_network_says_which_nodes_keep_it_from_being_encrypted(world: Networks
 
 def test_nodes_that_have_keys_replace_them_when_an_operator_asks(world: NetworksWorld) -> None:
     with pytest.raises(SwarmError, match="none has WireGuard"):
-        nodes.with_new_keys(world.store, ())
+        node_requests.with_new_keys(world.store, ())
     world.node("w1", description=described("w1", generations=(3, 4)))
     world.node("w2", description=described("w2", generations=(1,)))
     world.node("old")
-    wanted = {node.description.hostname: node.tunnel_generation for node in nodes.with_new_keys(world.store, ())}
+    wanted = {
+        node.description.hostname: node.tunnel_generation for node in node_requests.with_new_keys(world.store, ())
+    }
     assert wanted == {"w1": 5, "w2": 2}
-    assert [node.tunnel_generation for node in nodes.with_new_keys(world.store, ("w2",))] == [2]
+    assert [node.tunnel_generation for node in node_requests.with_new_keys(world.store, ("w2",))] == [2]
     with pytest.raises(SwarmError, match="node old has no key to replace"):
-        nodes.with_new_keys(world.store, ("w1", "old"))
+        node_requests.with_new_keys(world.store, ("w1", "old"))
 
 
 # --- making them ---------------------------------------------------------------------------------------------------
 def test_a_network_with_ipv6_shows_addresses_of_both_families(world: NetworksWorld) -> None:
     request = CreateNetwork("backend", has_ipv6=True, subnet_ipv6="fd00:0:0::/64")
-    network, _ = networks.new_network(world.store, request, NOW)
+    network, _ = network_requests.new_network(world.store, request, NOW)
     assert network.subnet_ipv6 == "fd00::/64"
     world.apply((Create(network),))
     node = world.node("w1", number=NodeNumber(3))
     task = world.task(world.using("db", NetworkUse("backend")), 1, node_id=node)
     address = TaskAddress("backend", "10.64.3.2", "fd00::3:2")
     world.apply((Advance(task, status=TaskStatus(TaskState.RUNNING, at=NOW, addresses=(address,))),))
-    details = networks.network_details(world.store, "backend")
+    details = network_requests.network_details(world.store, "backend")
     assert details.services == (NetworkService("db", (), ("10.64.3.2",), "", ("fd00::3:2",)),)
     assert details.nodes == (NetworkNode("w1", "10.64.3.0/24", 1, "fd00::3:0/112"),)
 
@@ -130,7 +134,7 @@ def test_a_network_with_ipv6_shows_addresses_of_both_families(world: NetworksWor
 def test_ipv6_subnets_of_a_cluster_share_a_prefix_of_its_own(world: NetworksWorld) -> None:
     made = []
     for name in ("a", "b"):
-        network, _ = networks.new_network(world.store, CreateNetwork(name, has_ipv6=True), NOW)
+        network, _ = network_requests.new_network(world.store, CreateNetwork(name, has_ipv6=True), NOW)
         world.apply((Create(network),))
         made.append(IPv6Network(network.subnet_ipv6))
     first, second = made
@@ -163,7 +167,7 @@ def test_an_ipv6_subnet_that_does_not_fit_is_refused(
     world.apply((Create(Network("taken", 1, "10.64.0.0/16", subnet_ipv6="fd07::/64")),))
     world.node("w6", status=NodeStatus(address="fd08::6"))
     with pytest.raises(SwarmError) as error:
-        networks.new_network(world.store, request_, NOW)
+        network_requests.new_network(world.store, request_, NOW)
     code, said, advice = refusal(error)
     assert code is ErrorCode.INVALID and text in said and hint in advice
 
@@ -197,18 +201,18 @@ def test_options_of_a_network_and_the_clusters_port(world: NetworksWorld) -> Non
     cluster = world.store.cluster
     assert cluster is not None
     world.apply((Update(evolve(cluster, settings=ClusterSettings(data_path_port=7789))),))
-    found, _ = networks.new_network(world.store, CreateNetwork("vault", is_internal=True, mtu=1400), NOW)
+    found, _ = network_requests.new_network(world.store, CreateNetwork("vault", is_internal=True, mtu=1400), NOW)
     assert (found.is_internal, found.mtu, found.port) == (True, 1400, 7789)
     with pytest.raises(SwarmError, match="MTU 100 is not between 576 and"):
-        networks.new_network(world.store, CreateNetwork("x", mtu=100), NOW)
-    _, (warning,) = networks.new_network(world.store, CreateNetwork("small", "192.168.5.0/24"), NOW)
+        network_requests.new_network(world.store, CreateNetwork("x", mtu=100), NOW)
+    _, (warning,) = network_requests.new_network(world.store, CreateNetwork("small", "192.168.5.0/24"), NOW)
     assert warning == "subnet 192.168.5.0/24 has addresses for 13 containers on each of 15 nodes"
 
 
 def test_ports_that_nobody_reaches_are_told(world: NetworksWorld) -> None:
     world.node("n1", description=NodeDescription(executors=("docker",), plugins=(NETWORK_PLUGIN,)))
     world.create("front")
-    vault, _ = networks.new_network(world.store, CreateNetwork("vault", is_internal=True), NOW)
+    vault, _ = network_requests.new_network(world.store, CreateNetwork("vault", is_internal=True), NOW)
     world.apply((Create(vault),))
     inside, both = on("db", NetworkUse("vault")), on("db", NetworkUse("vault"), NetworkUse("front"))
     (warning,) = writes.check_spec(world.store, evolve(inside, ports=(Port(80, 80),)))
@@ -297,7 +301,7 @@ def test_a_service_names_its_networks_as_they_were_made(world: NetworksWorld) ->
     world.using("db", NetworkUse("backend", ("sql",)))
     assert find_service(world.store, "db").spec.task.networks == (NetworkUse("Backend", ("sql",)),)
     spec = web()
-    assert networks.with_networks(world.store, spec) is spec
+    assert network_requests.with_networks(world.store, spec) is spec
 
 
 def test_all_networks_that_are_missing_are_named_with_how_to_make_them(world: NetworksWorld) -> None:
@@ -355,7 +359,7 @@ def test_what_services_use_stays_and_all_of_them_are_named(world: NetworksWorld)
         "swarm svc update db --network-rm backend; swarm svc update web --network-rm backend; "
         "swarm svc update web --network-rm front",
     )
-    assert len(networks.network_views(world.store)) == 3
+    assert len(network_requests.network_views(world.store)) == 3
     assert [network.name for network in world.remove("FREE", "free")] == ["free"]
 
 
@@ -386,7 +390,7 @@ def test_it_stays_until_the_last_task_on_it_has_stopped(world: NetworksWorld) ->
 
 
 def test_what_is_not_there_cannot_be_removed_or_shown(world: NetworksWorld) -> None:
-    for ask in (lambda: world.remove("no"), lambda: networks.network_details(world.store, "no")):
+    for ask in (lambda: world.remove("no"), lambda: network_requests.network_details(world.store, "no")):
         with pytest.raises(SwarmError, match="there is no network 'no'") as error:
             ask()
         assert error.value.code is ErrorCode.NOT_FOUND
@@ -405,7 +409,7 @@ def test_a_network_is_shown_with_where_its_services_are(world: NetworksWorld) ->
     world.apply((Advance(stopping, desired=TaskState.SHUTDOWN),))
     down = world.node("down", number=NodeNumber(3), status=NodeStatus(NodeState.DOWN))
     world.running(db, 5, down, "10.64.3.2")
-    details = networks.network_details(world.store, "BACKEND")
+    details = network_requests.network_details(world.store, "BACKEND")
     assert details.network == network
     assert details.services == (
         NetworkService("db", ("sql",), ("10.64.2.2", "10.64.1.2")),
@@ -416,7 +420,7 @@ def test_a_network_is_shown_with_where_its_services_are(world: NetworksWorld) ->
         NetworkNode("one", "10.64.1.0/24", 1),
         NetworkNode("two", "10.64.2.0/24", 2),
     )
-    (view,) = networks.network_views(world.store)
+    (view,) = network_requests.network_views(world.store)
     assert (view.network, view.services) == (network, ("db", "web"))
 
 

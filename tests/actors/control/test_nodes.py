@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.actors.control import lookup, nodes
+from swarm.actors.control import lookup, node_requests
 from swarm.actors.control.groups import refused
 from swarm.actors.control.lookup import find_node, find_task
 from swarm.model.changes import Update
@@ -36,11 +36,11 @@ def test_a_ready_node_is_removed_only_by_force_and_a_member_of_the_managers_only
         (lost, False, True, "is a manager"),
     ):
         with pytest.raises(SwarmError) as error:
-            nodes.remove_node(world.store, node, force, NOW, member=member)
+            node_requests.remove_node(world.store, node, force, NOW, member=member)
         assert error.value.code is ErrorCode.PRECONDITION and words in error.value.text
         assert ("lost just now" in str(error.value.details)) is (node == live), "how to go on when it was lost just now"
     for node, force, member in ((ready, True, False), (lost, True, True)):
-        _, group = nodes.remove_node(world.store, node, force, NOW, member=member)
+        _, group = node_requests.remove_node(world.store, node, force, NOW, member=member)
         world.apply(group)
         assert world.store.node(node) is None
 
@@ -50,10 +50,10 @@ def test_the_last_one_that_is_to_be_a_manager_is_not_demoted(world: World) -> No
     world.node("w")
     version = world.store.node(only).version
     with pytest.raises(SwarmError, match="only manager"):
-        nodes.update_node(world.store, only, version, NodeSpec())
+        node_requests.update_node(world.store, only, version, NodeSpec())
     other = world.node("n", spec=NodeSpec(desired_role=Role.MANAGER))
-    assert nodes.update_node(world.store, only, version, NodeSpec())
-    assert nodes.update_node(world.store, other, world.store.node(other).version, NodeSpec())
+    assert node_requests.update_node(world.store, only, version, NodeSpec())
+    assert node_requests.update_node(world.store, other, world.store.node(other).version, NodeSpec())
 
 
 def test_what_a_drain_does_with_stuck_tasks_is_said_for_that_drain_alone(world: World) -> None:
@@ -61,7 +61,7 @@ def test_what_a_drain_does_with_stuck_tasks_is_said_for_that_drain_alone(world: 
     id = world.node("w")
     for availability, stops in ((Availability.DRAIN, True), (Availability.ACTIVE, False), (Availability.PAUSE, False)):
         spec = NodeSpec(availability=availability, stops_stuck=True)
-        world.apply(nodes.update_node(world.store, id, world.store.node(id).version, spec))
+        world.apply(node_requests.update_node(world.store, id, world.store.node(id).version, spec))
         assert world.store.node(id).spec.stops_stuck is stops
 
 
@@ -69,7 +69,9 @@ def test_of_two_managers_that_are_demoted_at_once_one_stays(world: World) -> Non
     """Each request saw the other node as a manager that stays."""
     spec = NodeSpec(desired_role=Role.MANAGER)
     first, second = world.node("a", spec=spec), world.node("b", spec=spec)
-    groups = [nodes.update_node(world.store, id, world.store.node(id).version, NodeSpec()) for id in (first, second)]
+    groups = [
+        node_requests.update_node(world.store, id, world.store.node(id).version, NodeSpec()) for id in (first, second)
+    ]
     results, _ = world.store.apply(groups, Version(world.store.version + 1))
     assert refused(results[:1]) is None
     refusal = refused(results)
@@ -82,7 +84,7 @@ def test_a_removed_node_is_refused_from_then_on_and_its_tasks_are_orphaned(world
     node = world.node("down", status=NodeStatus(NodeState.DOWN), certificate_expires_at=Instant(5000.0))
     task = world.task(id, 1, node_id=node)
     world.status(task, TaskState.RUNNING)
-    _, group = nodes.remove_node(world.store, "down", False, Instant(1_000_000.0), member=False)
+    _, group = node_requests.remove_node(world.store, "down", False, Instant(1_000_000.0), member=False)
     world.apply(group)
     orphan = find_task(world.store, task)
     assert orphan.status.state is TaskState.ORPHANED and "down" in orphan.status.error
@@ -96,7 +98,7 @@ def test_the_removed_are_refused_until_a_week_after_their_certificates_end(world
     first = world.node("first", certificate_expires_at=Instant(5000.0))
     names = [world.node(name, certificate_expires_at=Instant(9e9)) for name in ("second", "third")]
     for name, now in (("first", 1000.0), ("second", 5000.0 + week), ("third", 5001.0 + week)):
-        _, group = nodes.remove_node(world.store, name, False, Instant(now), member=False)
+        _, group = node_requests.remove_node(world.store, name, False, Instant(now), member=False)
         world.apply(group)
         assert (first in lookup.the_cluster(world.store).removed_nodes) is (name != "third")
     assert lookup.the_cluster(world.store).removed_nodes.keys() >= set(names)
@@ -106,10 +108,10 @@ def test_a_nodes_spec_is_replaced_at_the_version_that_was_seen(world: World) -> 
     id = world.node("a")
     node = find_node(world.store, "a")
     drained = evolve(node.spec, availability=Availability.DRAIN)
-    world.apply(nodes.update_node(world.store, id, node.version, drained))
+    world.apply(node_requests.update_node(world.store, id, node.version, drained))
     assert find_node(world.store, "a").spec.availability is Availability.DRAIN
     with pytest.raises(SwarmError) as error:
-        nodes.update_node(world.store, id, node.version, drained)
+        node_requests.update_node(world.store, id, node.version, drained)
     assert error.value.code is ErrorCode.OUT_OF_DATE
 
 
@@ -117,12 +119,12 @@ def test_a_nodes_spec_is_replaced_at_the_version_that_was_seen(world: World) -> 
 def test_only_a_lost_node_is_said_to_be_off(world: World, state: NodeState, hint: str) -> None:
     id = world.node("w1", status=NodeStatus(state, since=NOW))
     with pytest.raises(SwarmError, match="and not lost") as error:
-        nodes.fence_node(world.store, "w1", NOW)
+        node_requests.fence_node(world.store, "w1", NOW)
     assert hint in error.value.details["hint"]
     node = world.store.node(id)
     assert node is not None
     world.apply((Update(evolve(node, status=NodeStatus(NodeState.DOWN, since=NOW))),))
-    _, group = nodes.fence_node(world.store, "w1", NOW)
+    _, group = node_requests.fence_node(world.store, "w1", NOW)
     world.apply(group)
     after = world.store.node(id)
     assert after is not None and is_fenced(after)

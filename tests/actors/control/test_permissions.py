@@ -31,7 +31,7 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import FileKind
-from swarm.plan.events import ClusterEvent
+from swarm.plan.narration import ClusterEvent
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import all as _declared  # noqa: F401  (declares every message)
 from swarm.wire.messages.control import (

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.volumes import move_volume, remove_volumes, update_volume, volume_views
+from swarm.actors.control.volume_requests import move_volume, remove_volumes, update_volume, volume_views
 from swarm.actors.volumes.moves import tasks_by_node
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Home, Volume
 from swarm.model.specs import ContainerSpec, Mount, TaskSpec
 from swarm.model.states import Availability, MoveStep, NodeState, TaskState
-from swarm.model.store.volumes import VolumeTable
+from swarm.model.store.volume_table import VolumeTable
 from swarm.model.versions import VOLUME_HOMES
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.volume_moves import ArrivalTask

@@ -14,7 +14,7 @@ from attrs import define, evolve, field
 from swarm.actors.dispatcher.secret_drivers import ANSWER_S, dial_driver, question
 from swarm.http.exchange import Exchange, Owed
 from swarm.http.limits import Limits
-from swarm.http.messages import HttpRequest, Response
+from swarm.http.values import HttpRequest, Response
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber, RevisionNumber
 from swarm.model.objects import ClusterFile, Revision

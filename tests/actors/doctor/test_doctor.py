@@ -7,7 +7,7 @@ import trio
 from attrs import evolve
 
 from swarm.actors.doctor.examiner import ACTOR, LOCKED_MAX
-from swarm.actors.doctor.services import SETTLED_S
+from swarm.actors.doctor.service_trials import SETTLED_S
 from swarm.model.addresses.mesh import mesh_address
 from swarm.model.ids import NodeId
 from swarm.model.specs import Port, ProcessSpec, Replicated, ServiceSpec, TaskSpec

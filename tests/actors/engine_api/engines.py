@@ -13,7 +13,9 @@ import trio.testing
 
 from swarm.actors.engine_api.engine import EngineBackend
 from swarm.actors.engine_api.versions import version_text
-from swarm.http.messages import (
+from swarm.http.routes import split_version
+from swarm.http.server import Server
+from swarm.http.values import (
     Answer,
     Handler,
     HttpRequest,
@@ -23,8 +25,6 @@ from swarm.http.messages import (
     json_response,
     refusal_response,
 )
-from swarm.http.routes import split_version
-from swarm.http.server import Server
 
 
 class FakeEngine:

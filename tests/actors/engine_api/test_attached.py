@@ -12,7 +12,7 @@ from attrs import evolve
 
 from swarm.actors.engine_api.attached import Attached, on_bridges
 from swarm.docker_api.bridges import Bridge, event_of_cluster
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_response
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from tests.actors.engine_api.engines import FakeEngine, cluster_of, engine_of, networks_of, request
 from tests.http.client import connected
 

@@ -7,7 +7,7 @@ import trio
 
 from swarm.actors.engine_api.engine import EngineBackend, head_for_engine
 from swarm.actors.engine_api.versions import HIGHEST, wrong_version
-from swarm.http.messages import Answer, HijackedConnection, HttpRequest, Refusal, Takeover, text_response
+from swarm.http.values import Answer, HijackedConnection, HttpRequest, Refusal, Takeover, text_response
 from tests.actors.engine_api.engines import FakeEngine, engine_of, no_engine, request
 from tests.http.client import connected
 

@@ -14,7 +14,7 @@ from trio.testing import MockClock
 
 from swarm.actors.engine_api.engine import EngineBackend
 from swarm.actors.engine_api.merged import Merged
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, Takeover, json_response
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, Takeover, json_response
 from swarm.ports.clock import SystemClock
 from tests.actors.engine_api.engines import FakeEngine, cluster_of, engine_of, jobs, networks_of, no_engine, request
 from tests.http.client import connected

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from swarm.actors.engine_api.front import Front
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.http.routes import Route
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.ports.clock import SystemClock
 from tests.actors.engine_api.engines import FakeEngine, engine_of, jobs
 from tests.http.client import connected

@@ -9,7 +9,7 @@ import pytest
 
 from swarm.actors.images.transfer.engine import LocalEngine
 from swarm.actors.images.transfer.recovery import Recovery
-from swarm.actors.images.transfer.volumes import carried_out
+from swarm.actors.images.transfer.volume_data import carried_out
 from swarm.ports.storage import kept_copies
 from swarm.ports.storage.tree_files import link_tree
 from tests.actors.images.test_copies import Engine

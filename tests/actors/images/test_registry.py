@@ -17,8 +17,8 @@ import trio.testing
 from swarm.actors.images.transfer.engine import Login
 from swarm.actors.images.transfer.registry import UPLOADS_MAX, Registry
 from swarm.http.client import fetch, read
-from swarm.http.messages import Response, header
 from swarm.http.server import Server
+from swarm.http.values import Response, header
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.storage.blobs import ABANDONED_S, Blob, Blobs
 

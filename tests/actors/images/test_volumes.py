@@ -16,7 +16,7 @@ import trio.testing
 from trio.testing import MockClock
 
 from swarm.actors.images.transfer.engine import LocalEngine
-from swarm.actors.images.transfer.volumes import VolumeCopies, carried_out
+from swarm.actors.images.transfer.volume_data import VolumeCopies, carried_out
 from swarm.http.server import Server
 from swarm.ports.storage import kept_copies
 from swarm.ports.storage.tree_copy import Receiver, Sender

@@ -15,7 +15,7 @@ from swarm.actors.networks.networks import CHECK_S
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import TemporaryError
 from swarm.executors.guarded import GuardedExecutor
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import Slot
 from swarm.plan.networks.names import Endpoint, NetworkChange
 from swarm.runtime import open_scope

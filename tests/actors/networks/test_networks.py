@@ -16,7 +16,7 @@ from swarm.actors.networks.networks import CHECK_S, LINGER_S, SAVE_S
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.guarded import GuardedExecutor
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, NetworkUse, ServiceSpec, TaskSpec
 from swarm.plan.networks.names import Endpoint, NameTable, NetworkChange, NetworkPeer

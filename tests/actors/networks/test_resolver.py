@@ -19,7 +19,7 @@ from swarm.actors.networks.answers import OUTSIDE_S
 from swarm.actors.networks.dns import Code, addresses_reply, failure_reply, is_query, read_question, replies_to
 from swarm.actors.networks.resolver import LISTEN_AGAIN_S, OUTSIDE_MAX, OUTSIDE_OF_ONE_MAX, Resolver
 from swarm.executors.abilities import Asker
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.plan.networks.names import Found
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.doubles.dns_client import AAAA, ANY, PTR, TXT, A, Reply, make_query, read_reply

@@ -13,8 +13,8 @@ import trio.testing
 from swarm.actors.context import NodeConfig
 from swarm.actors.node.life import StartCallbacks
 from swarm.actors.node.standby import run_standby
-from swarm.http.messages import Answer, HttpRequest, json_response
 from swarm.http.server import Server
+from swarm.http.values import Answer, HttpRequest, json_response
 from swarm.model.states import Role
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim.machine import SimMachine

@@ -21,7 +21,7 @@ import trio
 
 from swarm.actors.tunnel.messages import Underlay, Wanted
 from swarm.actors.tunnel.tunnel import Tunnel
-from swarm.model.addresses.networks import VXLAN_PORT
+from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.names import NetworkPeer
 from swarm.plan.networks.tunnels import OwnKey

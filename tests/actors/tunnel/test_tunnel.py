@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from swarm.actors.tunnel.messages import LeaveTunnels, Wanted
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.runtime import open_scope
 from tests.actors.tunnel.boxes import Box, all_reached, boxes, cluster, until, why_no_tunnels
 from tests.actors.tunnel.load import rotate_under_load

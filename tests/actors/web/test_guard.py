@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarm.actors.web.guard import refusal_of_stranger
-from swarm.http.messages import HttpRequest, ReadBody
+from swarm.http.values import HttpRequest, ReadBody
 
 NAMES = frozenset({"m1", "m1.example.com"})
 

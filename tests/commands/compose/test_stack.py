@@ -19,7 +19,7 @@ from swarm.commands.compose.source.syntax import documents
 from swarm.commands.compose.source.text import ComposeError, Text, Value
 from swarm.commands.compose.stack import Stack, StackFile, read_stack
 from swarm.commands.output import to_json
-from swarm.model.addresses.networks import NetworkSpec
+from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, FileUse, Mount, NetworkUse, Port, ServiceSpec
 from swarm.model.states import FileKind, MountType, NetworkMode, Protocol

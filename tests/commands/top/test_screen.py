@@ -17,7 +17,7 @@ from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, Ta
 from swarm.model.objects import Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState, UpdateState
-from swarm.plan.events import Action, ClusterEvent, Subject
+from swarm.plan.narration import Action, ClusterEvent, Subject
 from swarm.wire.messages.control import NodeView, ServiceView, TaskView
 from swarm.wire.messages.overview import ClusterChanges
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarm.commands.ui.guard import refusal_of
-from swarm.http.messages import HttpRequest, ReadBody
+from swarm.http.values import HttpRequest, ReadBody
 
 KEY = "0123456789abcdef"
 BEARER = ("Authorization", f"Bearer {KEY}")

@@ -12,7 +12,7 @@ from swarm.executors.base import (
     Workload,
 )
 from swarm.executors.docker.config import container_config, volumes_to_make
-from swarm.executors.docker.volumes import other_options, with_volumes
+from swarm.executors.docker.task_volumes import other_options, with_volumes
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import (
     CREATED,

@@ -13,10 +13,10 @@ from attrs import define, field
 
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.connection.calls import EngineCalls
-from swarm.executors.docker.programs import KILL, MARK, ContainerPrograms
+from swarm.executors.docker.container_programs import KILL, MARK, ContainerPrograms
 from swarm.executors.programs import Program
-from swarm.http.messages import Answer, HttpRequest, Refusal, Takeover, json_response
 from swarm.http.server import Server
+from swarm.http.values import Answer, HttpRequest, Refusal, Takeover, json_response
 from tests.executors.docker.world import DockerHarness, sh, started
 
 UPGRADED = b"HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"

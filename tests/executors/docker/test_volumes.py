@@ -12,7 +12,7 @@ from attrs import evolve
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.executor import SECOND_RUN_LOOK_S
-from swarm.executors.docker.volumes import WITH_SUBPATHS
+from swarm.executors.docker.task_volumes import WITH_SUBPATHS
 from swarm.model.ids import FileNumber, NodeId, TaskId
 from swarm.model.specs import ContainerSpec, FileUse, Mount, ReplicatedJob
 from swarm.model.states import FileKind

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.addresses.mesh import NODES
-from swarm.model.addresses.networks import (
+from swarm.model.addresses.subnets import (
     POOLS,
     NetworkPlace,
     containers_max,

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.model.addresses.networks import place_of
 from swarm.model.addresses.networks_ipv6 import (
     PREFIX_MAX,
     PREFIX_MIN,
@@ -20,6 +19,7 @@ from swarm.model.addresses.networks_ipv6 import (
     virtual_address,
     virtual_range,
 )
+from swarm.model.addresses.subnets import place_of
 from swarm.model.changes import Create, RefusalCode
 from swarm.model.ids import ClusterId, NodeNumber
 from swarm.model.objects import Network

@@ -9,7 +9,7 @@ from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.plan.doctor.alone import Lost, findings_alone
 from swarm.plan.doctor.facts import Answer, Check, MachineFacts, NodeFacts
-from swarm.plan.doctor.nodes import Examined, Norm
+from swarm.plan.doctor.node_findings import Examined, Norm
 
 NOW = Instant(1_800_000_000.0)
 LATER = Instant(NOW + 86_400.0)

@@ -13,7 +13,7 @@ from swarm.model.specs import NodeSpec
 from swarm.model.states import NodeState, Role
 from swarm.plan.doctor.cluster import BEHIND_MAX, MemberState, cluster_findings
 from swarm.plan.doctor.facts import Answer, Check, Finding, MachineFacts, NoAnswer, NodeFacts
-from swarm.plan.doctor.nodes import Examined
+from swarm.plan.doctor.node_findings import Examined
 
 NOW = Instant(1_800_000_000.0)
 CLUSTER = Cluster(ClusterId("c"))

@@ -10,7 +10,7 @@ from swarm.model.objects import Node, NodeStatus
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
 from swarm.plan.doctor.facts import Answer, Check, Finding, NoAnswer, NodeFacts
-from swarm.plan.doctor.nodes import FINDINGS_MAX, Examined, Norm, node_findings, usual_clock_s, with_locked
+from swarm.plan.doctor.node_findings import FINDINGS_MAX, Examined, Norm, node_findings, usual_clock_s, with_locked
 from swarm.plan.doctor.words import TEXT_MAX
 from swarm.plan.nodes.offers import NOT_ROOT, offering
 from swarm.plan.nodes.runtimes import silence_note

@@ -13,8 +13,8 @@ from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Node, Task, TaskStatus
 from swarm.model.states import TaskState
 from swarm.plan.doctor.facts import Check, Door, NameOnNetwork, NoAnswer, ServiceFacts
-from swarm.plan.doctor.nodes import Examined
-from swarm.plan.doctor.services import (
+from swarm.plan.doctor.node_findings import Examined
+from swarm.plan.doctor.service_findings import (
     DOORS_MAX,
     REFUSED_S,
     TRIES,

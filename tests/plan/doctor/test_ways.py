@@ -13,7 +13,7 @@ from swarm.model.objects import ManagerStatus, Node, NodeStatus
 from swarm.model.specs import NodeSpec
 from swarm.model.states import NodeState, Role
 from swarm.plan.doctor.facts import Answer, Check, MachineFacts, NodeFacts, Reach, Short, WayFacts
-from swarm.plan.doctor.nodes import Examined
+from swarm.plan.doctor.node_findings import Examined
 from swarm.plan.doctor.ways import faults, manager_findings, way_findings
 
 NOW = Instant(1_800_000_000.0)

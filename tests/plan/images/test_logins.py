@@ -7,7 +7,7 @@ import pytest
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import ClusterFile
-from swarm.model.rules.secrets import file_problems
+from swarm.model.rules.secret_rules import file_problems
 from swarm.model.states import FileKind
 from swarm.plan.images.logins import (
     LABEL,

@@ -7,7 +7,7 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.actors.control.volumes import move_volume, update_volume
+from swarm.actors.control.volume_requests import move_volume, update_volume
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task

@@ -7,7 +7,7 @@ from attrs import define, evolve, field
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
 from swarm.model.ids import NodeId, NodeNumber, RaftId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import (

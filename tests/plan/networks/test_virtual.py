@@ -8,7 +8,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.model.addresses.networks import place_of, virtual_address, virtual_max
+from swarm.model.addresses.subnets import place_of, virtual_address, virtual_max
 from swarm.model.changes import Create, Update
 from swarm.model.ids import NodeNumber, RevisionNumber, ServiceId, Version
 from swarm.model.objects import Network, Revision, Service

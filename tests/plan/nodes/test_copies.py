@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.model.ids import NodeId
-from swarm.plan.nodes.copies import COPIES_MAX, PROOF_HEARTBEATS, Copies
+from swarm.plan.nodes.clones import COPIES_MAX, PROOF_HEARTBEATS, Copies
 
 A, B = NodeId("a"), NodeId("b")
 

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from swarm.model.addresses.mesh import MESH_PLUGIN, NUMBER_MAX
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Create, Update
 from swarm.model.ids import TaskId
 from swarm.model.objects import Network

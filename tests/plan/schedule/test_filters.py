@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from swarm.model.addresses.mesh import MESH_PLUGIN, NUMBER_MAX, TUNNEL_PLUGIN
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Create, Delete, Kind
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Network

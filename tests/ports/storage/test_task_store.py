@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec

@@ -6,7 +6,7 @@ from typing import Any
 
 import trio
 
-import swarm.plan.schedule.volumes as placing
+import swarm.plan.schedule.by_volume as placing
 from swarm.executors.base import Exit, Running, TaskExited, TemporaryError
 from swarm.executors.first import first_of
 from swarm.model.specs import ContainerSpec, Isolation, Replicated, RestartPolicy, ServiceSpec, TaskSpec

@@ -12,7 +12,7 @@ from attrs import evolve
 
 import swarm.actors.volumes.moves as volume_moves
 import swarm.plan.copies.loss as loss
-import swarm.plan.schedule.volumes as placing
+import swarm.plan.schedule.by_volume as placing
 from swarm.model.copies import OnLoss
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import NodeState

@@ -13,7 +13,7 @@ import trio
 import swarm.actors.agent.tasks.driver_calls as calls
 import swarm.plan.drivers.requests as requests
 import swarm.plan.drivers.steps as steps
-import swarm.plan.schedule.volumes as placing
+import swarm.plan.schedule.by_volume as placing
 from swarm.csi.errors import CallError
 from swarm.executors.base import Running
 from swarm.model.specs import ContainerSpec, DriverVolumeSpec, Mount, RestartPolicy, ServiceSpec, TaskSpec

@@ -8,17 +8,17 @@ import trio
 from attrs import evolve
 
 import swarm.actors.control.api as api
-import swarm.actors.control.secrets.secrets as files
+import swarm.actors.control.secrets.secret_requests as files
 import swarm.actors.dispatcher.dispatcher as dispatcher
 import swarm.plan.reap as reap
+from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
 from swarm.actors.agent.tasks.operations import TaskOperations
-from swarm.actors.agent.tasks.secrets import FileKeeper
 from swarm.model.changes import Delete, Kind
 from swarm.model.objects import NEW_STATUS, Service
 from swarm.model.specs import FileUse, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
 from swarm.model.store.judge import Judge
-from swarm.model.store.secrets import FileTable
+from swarm.model.store.secret_table import FileTable
 from swarm.testing.executor import Script
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService

@@ -13,7 +13,7 @@ import swarm.plan.services.jobs as jobs
 from swarm.model import generic
 from swarm.model.specs import Placement, ProcessSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, TaskState
-from swarm.model.store.usage import NodeTasks
+from swarm.model.store.sums import NodeTasks
 from swarm.plan.schedule.memory import SchedulerMemory
 from swarm.plan.services.context import NodeCondition
 from swarm.testing.executor import Script

@@ -13,7 +13,7 @@ from attrs import evolve
 
 import swarm.actors.volumes.moves as volume_moves
 import swarm.plan.moves.moves as steps
-import swarm.plan.schedule.volumes as placing
+import swarm.plan.schedule.by_volume as placing
 import swarm.plan.volumes.planner as planner
 from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeContext

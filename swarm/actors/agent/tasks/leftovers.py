@@ -18,7 +18,7 @@ from collections.abc import Mapping
 import trio
 
 from swarm.actors.agent.session import SessionUp
-from swarm.actors.agent.tasks.secrets import FileKeeper
+from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
 from swarm.executors.abilities import Stray
 from swarm.executors.base import Executor, ExecutorError
 from swarm.executors.guarded import GuardedExecutor

@@ -12,11 +12,11 @@ from typing import TypeAlias
 import trio
 from attrs import frozen
 
+from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
 from swarm.actors.agent.tasks.leftovers import StrayKeeper
 from swarm.actors.agent.tasks.logs import Readers
+from swarm.actors.agent.tasks.mounted_volumes import VolumeKeeper
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
-from swarm.actors.agent.tasks.secrets import FileKeeper
-from swarm.actors.agent.tasks.volumes import VolumeKeeper
 from swarm.executors.base import (
     Controller,
     Executor,

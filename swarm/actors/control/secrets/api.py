@@ -1,12 +1,12 @@
 """The actor `files`: answers operators' requests about secrets and configs.
 
-`secrets.py` decides, `control/requests.py` reads and commits.
+`secret_requests.py` decides, `control/requests.py` reads and commits.
 """
 
 from __future__ import annotations
 
 from swarm.actors.control.requests import OperatorsActor, Read
-from swarm.actors.control.secrets import secrets
+from swarm.actors.control.secrets import secret_requests
 from swarm.model.changes import Group
 from swarm.model.store.view import StoreView
 from swarm.runtime.actor import on
@@ -22,8 +22,8 @@ class FilesApi(OperatorsActor):
         """Create a secret or config."""
 
         def decide(view: StoreView) -> tuple[Group, Read[api.FileView]]:
-            group = secrets.create_file(view, request, self._clock.now())
-            return group, lambda after: secrets.file_view(after, request.kind, request.name)
+            group = secret_requests.create_file(view, request, self._clock.now())
+            return group, lambda after: secret_requests.file_view(after, request.kind, request.name)
 
         self._write(turn, decide)
 
@@ -32,14 +32,14 @@ class FilesApi(OperatorsActor):
         """Store new content and update the services that use it, or only show what that would do."""
 
         def group_for(view: StoreView) -> Group:
-            return secrets.update_file(view, request, self._author(turn), self._clock.now())
+            return secret_requests.update_file(view, request, self._author(turn), self._clock.now())
 
         def decide(view: StoreView) -> tuple[Group, Read[api.FileWritten]]:
             group = group_for(view)
-            return group, lambda after: secrets.file_written(after, request, group)
+            return group, lambda after: secret_requests.file_written(after, request, group)
 
         if request.plan_only:
-            self._read(turn, False, lambda view: secrets.planned(view, request, group_for(view)))
+            self._read(turn, False, lambda view: secret_requests.planned(view, request, group_for(view)))
         else:
             self._write(turn, decide)
 
@@ -48,23 +48,23 @@ class FilesApi(OperatorsActor):
         """Remove files with all of their versions, and answer with them."""
 
         def decide(view: StoreView) -> tuple[Group, Read[tuple[api.FileView, ...]]]:
-            gone = dict.fromkeys(secrets.file_view(view, request.kind, name).name for name in request.names)
-            views = tuple([secrets.file_view(view, request.kind, name) for name in gone])
-            return secrets.remove_files(view, request.kind, request.names), lambda after: views
+            gone = dict.fromkeys(secret_requests.file_view(view, request.kind, name).name for name in request.names)
+            views = tuple([secret_requests.file_view(view, request.kind, name) for name in gone])
+            return secret_requests.remove_files(view, request.kind, request.names), lambda after: views
 
         self._write(turn, decide)
 
     @on(api.ListFiles)
     def list_files(self, request: api.ListFiles, turn: Turn[tuple[api.FileView, ...]]) -> None:
         """List all files of a kind."""
-        self._read(turn, request.stale, lambda view: secrets.file_views(view, request.kind))
+        self._read(turn, request.stale, lambda view: secret_requests.file_views(view, request.kind))
 
     @on(api.InspectFile)
     def inspect(self, request: api.InspectFile, turn: Turn[api.FileView]) -> None:
         """Get one secret or config, without its content."""
-        self._read(turn, False, lambda view: secrets.file_view(view, request.kind, request.name))
+        self._read(turn, False, lambda view: secret_requests.file_view(view, request.kind, request.name))
 
     @on(api.ReadConfig)
     def read_config(self, request: api.ReadConfig, turn: Turn[api.ConfigContent]) -> None:
         """Get the content of a config."""
-        self._read(turn, False, lambda view: secrets.config_content(view, request.name, request.number))
+        self._read(turn, False, lambda view: secret_requests.config_content(view, request.name, request.number))

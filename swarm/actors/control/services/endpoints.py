@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.actors.control.groups import older_managers
-from swarm.model.addresses.networks import virtual_max
+from swarm.model.addresses.subnets import virtual_max
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Network, Service
 from swarm.model.specs import ServiceSpec

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from attrs import evolve
 
 from swarm.model.addresses.mesh import MESH_PLUGIN, PUBLISHED_FIRST, PUBLISHED_LAST, TUNNEL_PORTS
-from swarm.model.addresses.networks import VXLAN_PORT
+from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.addresses.tunnels import ECHO_PORT
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service

@@ -12,15 +12,15 @@ from attrs import evolve
 
 from swarm.actors.control.groups import out_of_date
 from swarm.actors.control.lookup import find_service
-from swarm.actors.control.networks import unpublished_ports, with_networks
-from swarm.actors.control.secrets.secrets import with_versions
+from swarm.actors.control.network_requests import unpublished_ports, with_networks
+from swarm.actors.control.secrets.secret_requests import with_versions
 from swarm.actors.control.services.endpoints import check_room
 from swarm.actors.control.services.ports import with_ports
 from swarm.executors import template
 from swarm.executors.process.executor import KIND as PROCESS
 from swarm.executors.process.executor import LIMIT_PLUGIN
 from swarm.model.addresses.mesh import MESH_PLUGIN
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Create, Delete, Group, Kind
 from swarm.model.ids import Ids, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus

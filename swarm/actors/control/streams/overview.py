@@ -24,8 +24,8 @@ from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.plan.events import KINDS
 from swarm.plan.journal import BEGINNING, Journal
+from swarm.plan.narration import KINDS
 from swarm.plan.progress.counts import FAILING_S, keeps_failing
 from swarm.plan.usage import EVERYTHING, Usages
 from swarm.ports.clock import Clock

@@ -13,7 +13,7 @@ import trio
 from attrs import evolve
 
 from swarm.actors.unshown import shown
-from swarm.http.messages import BODY_BYTES_MAX, JSON_TYPE, Answer, Handler, HttpRequest, Refusal, Response
+from swarm.http.values import BODY_BYTES_MAX, JSON_TYPE, Answer, Handler, HttpRequest, Refusal, Response
 from swarm.model.ids import Instant, Version
 from swarm.model.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -16,8 +16,8 @@ from swarm.actors.engine_api.cluster.cluster import ClusterClient
 from swarm.docker_api.directory import ObjectIndex
 from swarm.docker_api.times import time_text
 from swarm.executors.base import LineEnd, Stream
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response
 from swarm.http.routes import Route
+from swarm.http.values import Answer, HttpRequest, Refusal, Response
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.quote import brief

@@ -20,12 +20,12 @@ from swarm.docker_api.directory import ObjectIndex, file_id, network_id, predefi
 from swarm.docker_api.fields.kinds import MODES
 from swarm.docker_api.files import file_json
 from swarm.docker_api.filters import Filters, read_filters, state_filter
-from swarm.docker_api.networks import OVERLAY, network_json, network_services, predefined_json
-from swarm.docker_api.nodes import ROLES, node_json
-from swarm.docker_api.services import Texts, bare_service_json, compact, service_json
+from swarm.docker_api.network_json import OVERLAY, network_json, network_services, predefined_json
+from swarm.docker_api.node_json import ROLES, node_json
+from swarm.docker_api.service_json import Texts, bare_service_json, compact, service_json
 from swarm.docker_api.tasks import task_name, task_text
-from swarm.http.messages import Answer, HttpRequest, json_response
 from swarm.http.routes import Route
+from swarm.http.values import Answer, HttpRequest, json_response
 from swarm.model.objects import Network, Service, Task
 from swarm.model.spelling import asks_the_same
 from swarm.model.states import FileKind, Membership, TaskState

@@ -16,11 +16,11 @@ from swarm.http.routes import Route
 
 def cluster_routes(cluster: ClusterClient) -> Iterator[Route]:
     """The table of a node."""
-    from swarm.actors.engine_api.cluster.events import Events
+    from swarm.actors.engine_api.cluster.event_stream import Events
     from swarm.actors.engine_api.cluster.logs import Logs
     from swarm.actors.engine_api.cluster.reads import Reads
-    from swarm.actors.engine_api.cluster.services import ServiceWrites
-    from swarm.actors.engine_api.cluster.volumes import Volumes
+    from swarm.actors.engine_api.cluster.service_writes import ServiceWrites
+    from swarm.actors.engine_api.cluster.volume_writes import Volumes
     from swarm.actors.engine_api.cluster.writes import Writes
 
     writes = ServiceWrites(cluster), Writes(cluster), Volumes(cluster)

@@ -17,12 +17,12 @@ from swarm.docker_api.directory import ObjectIndex, file_id, network_id
 from swarm.docker_api.entering import read_lone_manager
 from swarm.docker_api.files import read_file
 from swarm.docker_api.filters import read_filters, read_until
-from swarm.docker_api.networks import gateway_warnings, read_network
-from swarm.docker_api.nodes import read_node
+from swarm.docker_api.network_json import gateway_warnings, read_network
+from swarm.docker_api.node_json import read_node
 from swarm.docker_api.roots import SentRoot, read_root
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.http.routes import Route
-from swarm.model.addresses.networks import NETWORK_PLUGIN
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
+from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, network_key
 from swarm.model.quote import brief

@@ -29,7 +29,7 @@ from swarm.docker_api.containers import containers
 from swarm.docker_api.filters import read_filters
 from swarm.executors.programs import Copy, Program
 from swarm.http.client import BadAnswer, read
-from swarm.http.messages import Answer, HttpRequest, ReadBody, Refusal, Response, json_response
+from swarm.http.values import Answer, HttpRequest, ReadBody, Refusal, Response, json_response
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task
 from swarm.model.people import Access, Person, owns

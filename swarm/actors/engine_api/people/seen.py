@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarm.model.people import Person, owns
-from swarm.plan.events import Subject
+from swarm.plan.narration import Subject
 
 MARK = b'"SecretName"'
 """A service or task without this text names no secret."""

@@ -13,7 +13,7 @@ import trio
 from attrs import frozen
 
 from swarm.http.client import BadAnswer, fetch, read
-from swarm.http.messages import Headers
+from swarm.http.values import Headers
 
 CALL_S = 30.0
 """For calls that change a name or read a description."""

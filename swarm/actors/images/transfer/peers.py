@@ -23,7 +23,7 @@ import trio
 from attrs import frozen
 
 from swarm.http.client import BadAnswer, fetch, read
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, header, json_response
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, header, json_response
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.blobs import UNKNOWN, Blob, BlobBroken, Blobs, NoRoom
 

@@ -22,21 +22,21 @@ import trio
 from attrs import asdict
 
 from swarm.actors.images.transfer.client import DESCRIPTOR, RECORD, is_full
-from swarm.actors.images.transfer.copies import PREFIX as COPIES_PREFIX
-from swarm.actors.images.transfer.copies import MomentCopies
+from swarm.actors.images.transfer.copy_data import PREFIX as COPIES_PREFIX
+from swarm.actors.images.transfer.copy_data import MomentCopies
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine, Login, NoEngine
 from swarm.actors.images.transfer.peers import Peers, Unreachable
 from swarm.actors.images.transfer.record import KnownImage, Record
 from swarm.actors.images.transfer.recovery import Recovery
 from swarm.actors.images.transfer.registry import LIMITS, Registry
 from swarm.actors.images.transfer.transfer import NotHere, Transfer
-from swarm.actors.images.transfer.volumes import PREFIX, Turns, VolumeCopies, carried_out
+from swarm.actors.images.transfer.volume_data import PREFIX, Turns, VolumeCopies, carried_out
 from swarm.ca.certificates import CertificateError
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.http.limits import Limits
-from swarm.http.messages import Answer, HttpRequest
 from swarm.http.server import Server
+from swarm.http.values import Answer, HttpRequest
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.actors.images.transfer.engine import LocalEngine
-from swarm.actors.images.transfer.volumes import seen
+from swarm.actors.images.transfer.volume_data import seen
 from swarm.ports import threads
 from swarm.ports.storage import kept_copies
 from swarm.ports.storage.tree_copy import CopyBroken

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from swarm.model.addresses.networks import BRIDGE_PREFIX, NetworkPlace, bridge_name
+from swarm.model.addresses.subnets import BRIDGE_PREFIX, NetworkPlace, bridge_name
 from swarm.plan.mesh.admitted import Admission
 from swarm.plan.mesh.content import Family
 from swarm.ports.network.tools import LinkError

@@ -17,7 +17,7 @@ from attrs import frozen
 from swarm.executors.abilities import Asker
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.addresses.networks import BRIDGE_PREFIX, bridge_name
+from swarm.model.addresses.subnets import BRIDGE_PREFIX, bridge_name
 from swarm.model.labels import STACK_LABEL
 
 KNOWN_S = 60.0

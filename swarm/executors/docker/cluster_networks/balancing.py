@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 
 from swarm.executors.docker.cluster_networks.config import tunnel_names
 from swarm.model.addresses import networks_ipv6
-from swarm.model.addresses.networks import NetworkPlace, bridge_name
+from swarm.model.addresses.subnets import NetworkPlace, bridge_name
 from swarm.plan.mesh.addresses import Services, address_rules, content_of_services, without_address_rules
 from swarm.plan.mesh.content import Family, Map, transaction
 from swarm.plan.mesh.forgotten import ALL_DATAGRAMS, Target

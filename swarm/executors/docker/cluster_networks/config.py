@@ -14,7 +14,7 @@ from typing import Any
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.config import LABEL_NODE_ID
 from swarm.model.addresses.mesh import TUNNEL_DEVICES
-from swarm.model.addresses.networks import BRIDGE_PREFIX, RESOLVERS_MAX, NetworkPlace, bridge_name, overlap
+from swarm.model.addresses.subnets import BRIDGE_PREFIX, RESOLVERS_MAX, NetworkPlace, bridge_name, overlap
 from swarm.model.addresses.tunnels import is_tunnel_address
 from swarm.model.ids import NodeId
 from swarm.model.objects import TaskAddress

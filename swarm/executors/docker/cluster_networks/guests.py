@@ -13,7 +13,7 @@ from typing import Any
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.config import LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.addresses.networks import NetworkPlace, bridge_name
+from swarm.model.addresses.subnets import NetworkPlace, bridge_name
 from swarm.model.specs import Guest
 from swarm.ports.network.devices import TUNNEL, Device
 

@@ -44,7 +44,7 @@ from swarm.executors.docker.cluster_networks.guests import Guests
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.mesh import TUNNEL_DEVICES
-from swarm.model.addresses.networks import RESOLVERS_MAX, NetworkPlace, bridge_name
+from swarm.model.addresses.subnets import RESOLVERS_MAX, NetworkPlace, bridge_name
 from swarm.model.ids import NodeId
 from swarm.plan.nodes.offers import ENGINE_ELSEWHERE, ENGINE_PODMAN, ENGINE_REMOTE
 from swarm.ports.network.devices import Device

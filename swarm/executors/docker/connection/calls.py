@@ -12,7 +12,7 @@ from attrs import define, field
 
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.http.client import BadAnswer, fetch, read
-from swarm.http.messages import Response, header
+from swarm.http.values import Response, header
 
 PART_BYTES = 64 * 1024
 HEAD_BYTES_MAX = 64 * 1024

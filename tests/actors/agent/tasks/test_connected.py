@@ -8,15 +8,15 @@ import trio
 from attrs import evolve
 
 from swarm.actors.agent.reporter import StatusChanged
+from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
 from swarm.actors.agent.tasks.leftovers import StrayKeeper
 from swarm.actors.agent.tasks.logs import Readers
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
 from swarm.actors.agent.tasks.operations import TaskPorts
-from swarm.actors.agent.tasks.secrets import FileKeeper
 from swarm.actors.agent.tasks.supervisor import RemoveTask, TaskActor, TaskRemoved
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import Workload
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.specs import ContainerSpec, NetworkUse, ServiceSpec, TaskSpec

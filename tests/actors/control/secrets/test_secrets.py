@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.actors.control import groups
 from swarm.actors.control.lookup import find_node, find_service
-from swarm.actors.control.secrets import secrets
+from swarm.actors.control.secrets import secret_requests
 from swarm.actors.control.services import writes
 from swarm.actors.dispatcher.permitted import file_for
 from swarm.actors.store.proposals import ENTRY_BYTES_MAX
@@ -45,11 +45,11 @@ class FilesWorld(World):
     """A store with secrets and configs, and services that use them."""
 
     def create(self, name: str = "key", data: bytes = b"one", kind: FileKind = SECRET, **labels: str) -> None:
-        self.apply(secrets.create_file(self.store, CreateFile(kind, name, data, labels), NOW))
+        self.apply(secret_requests.create_file(self.store, CreateFile(kind, name, data, labels), NOW))
 
     def update(self, data: bytes | None, name: str = "key", **fields: object) -> Group:
         request = evolve(UpdateFile(SECRET, name, data), **fields)
-        group = secrets.update_file(self.store, request, ME, LATER)
+        group = secret_requests.update_file(self.store, request, ME, LATER)
         self.apply(group)
         return group
 
@@ -57,11 +57,11 @@ class FilesWorld(World):
         """Create a service as the API does."""
         asked = evolve(spec, task=evolve(spec.task, files=uses or (FileUse(SECRET, "key"),)))
         writes.check_spec(self.store, asked)
-        self.service(secrets.with_versions(self.store, asked))
+        self.service(secret_requests.with_versions(self.store, asked))
 
     def change(self, name: str, spec: ServiceSpec) -> None:
         service = find_service(self.store, name)
-        spec = secrets.with_versions(self.store, spec)
+        spec = secret_requests.with_versions(self.store, spec)
         self.apply(writes.update_service(self.store, service.id, service.version, spec, ME, NOW))
 
     def set_update(self, name: str, state: UpdateState) -> None:
@@ -97,7 +97,7 @@ def test_while_a_manager_is_of_an_older_version_nothing_is_made_that_it_would_st
     world.node("w1", description=old)
     world.node("joining", spec=manager, description=NodeDescription())
     world.node("new", spec=manager, description=new)
-    group = secrets.create_file(world.store, CreateFile(SECRET, "key", b"one"), NOW)
+    group = secret_requests.create_file(world.store, CreateFile(SECRET, "key", b"one"), NOW)
     groups.check_versions(world.store, group)
 
     id = world.node("old", role=Role.MANAGER, description=old)
@@ -118,11 +118,11 @@ def test_while_a_manager_is_of_an_older_version_nothing_is_made_that_it_would_st
 # --- making them ---------------------------------------------------------------------------------------------------
 def test_a_first_version_is_shown_without_its_content(world: FilesWorld) -> None:
     world.create(zone="a")
-    view = secrets.file_view(world.store, SECRET, "KEY")
+    view = secret_requests.file_view(world.store, SECRET, "KEY")
     assert (view.name, view.number, view.size_bytes, view.labels, view.kept) == ("key", 1, 3, {"zone": "a"}, (1,))
     assert (view.created_at, view.updated_at, view.users) == (NOW, NOW, ())
-    assert secrets.file_views(world.store, CONFIG) == ()
-    assert secrets.file_views(world.store, SECRET) == (view,)
+    assert secret_requests.file_views(world.store, CONFIG) == ()
+    assert secret_requests.file_views(world.store, SECRET) == (view,)
 
 
 def test_what_goes_in_is_in_no_text_of_the_request() -> None:
@@ -158,7 +158,7 @@ def test_a_service_gets_the_newest_version_and_keeps_it(world: FilesWorld) -> No
     world.update(b"two")
     world.using(web())
     assert world.numbers("web") == [2]
-    assert secrets.file_view(world.store, SECRET, "key").users == (FileUser("web", FileNumber(2)),)
+    assert secret_requests.file_view(world.store, SECRET, "key").users == (FileUser("web", FileNumber(2)),)
 
 
 def test_all_that_is_missing_is_named_with_how_to_make_it(world: FilesWorld) -> None:
@@ -182,7 +182,7 @@ def test_a_change_that_would_do_something_can_be_looked_at_first(world: FilesWor
     world.create()
     world.node("a")
     world.using(web())
-    spec = secrets.with_versions(world.store, evolve(world.spec("web"), name="other"))
+    spec = secret_requests.with_versions(world.store, evolve(world.spec("web"), name="other"))
     assert [step.verb for step in preview(world.store, spec, NOW, world.ids)] == ["start"]
 
 
@@ -204,7 +204,7 @@ def test_a_job_takes_the_newest_with_its_next_run_and_is_not_run_for_it(world: F
     world.using(web(name="job", mode=ReplicatedJob(1, 1)))
     world.update(b"two")
     assert (world.numbers("job"), find_service(world.store, "job").job_iteration) == ([1], 0)
-    users = secrets.file_view(world.store, SECRET, "key").users
+    users = secret_requests.file_view(world.store, SECRET, "key").users
     assert users == (FileUser("job", FileNumber(1), is_current=False),)
     world.change("job", world.spec("job"))
     assert (world.numbers("job"), find_service(world.store, "job").job_iteration) == ([2], 1)
@@ -223,7 +223,7 @@ def test_new_content_is_a_revision_of_each_service_that_uses_the_name(world: Fil
     service = find_service(world.store, "a")
     newest = world.store.revision(service.id, RevisionNumber(2))
     assert newest is not None and (newest.note, newest.author) == ("secret key 1 to 2", ME)
-    view = secrets.file_view(world.store, SECRET, "key")
+    view = secret_requests.file_view(world.store, SECRET, "key")
     assert (view.created_at, view.updated_at, view.kept) == (NOW, LATER, (1, 2))
 
 
@@ -243,7 +243,7 @@ def test_the_same_content_again_reaches_a_service_that_was_rolled_back(world: Fi
     assert world.numbers("web") == [1]
     world.update(b"two")
     assert world.numbers("web") == [2]
-    assert secrets.file_view(world.store, SECRET, "key").kept == (1, 2)
+    assert secret_requests.file_view(world.store, SECRET, "key").kept == (1, 2)
 
 
 def test_who_changes_a_service_next_leaves_it_out(world: FilesWorld) -> None:
@@ -251,7 +251,7 @@ def test_who_changes_a_service_next_leaves_it_out(world: FilesWorld) -> None:
     for name in ("a", "b"):
         world.using(web(name=name))
     request = UpdateFile(SECRET, "key", b"two", leave=("b",))
-    looked = secrets.planned(world.store, request, secrets.update_file(world.store, request, ME, LATER))
+    looked = secret_requests.planned(world.store, request, secret_requests.update_file(world.store, request, ME, LATER))
     assert (looked.is_new, looked.file.number, [it.spec.name for it in looked.services]) == (True, 1, ["a"])
     world.update(b"two", leave=("b",))
     assert (world.numbers("a"), world.numbers("b")) == ([2], [1])
@@ -264,7 +264,7 @@ def test_labels_alone_replace_no_task(world: FilesWorld) -> None:
     world.using(web())
     group = world.update(None, labels={"zone": "b"}, labels_removed=("tier",))
     assert [type(change) for change in group] == [Create]
-    view = secrets.file_view(world.store, SECRET, "key")
+    view = secret_requests.file_view(world.store, SECRET, "key")
     assert (view.number, view.size_bytes, view.labels) == (2, 3, {"zone": "b"})
     assert view.users == (FileUser("web", FileNumber(1), is_current=True),)
     assert world.update(b"one") == (), "its tasks have this content"
@@ -295,7 +295,7 @@ def test_the_same_content_again_goes_on_with_a_halted_update(world: FilesWorld, 
     group = world.update(b"two")
     after = find_service(world.store, "web")
     assert (after.update_status, after.previous, world.numbers("web")) == (None, before.previous, [2])
-    assert secrets.file_written(world.store, request, group).services == (after,)
+    assert secret_requests.file_written(world.store, request, group).services == (after,)
     world.set_update("web", state)
     assert world.update(None, labels={"a": "b"})[1:] == ()
 
@@ -308,18 +308,18 @@ def test_the_same_content_again_is_waited_for_where_it_still_rolls_out(world: Fi
     world.update(b"two")
     world.set_update("web", UpdateState.UPDATING)
     assert world.update(b"two") == ()
-    written = secrets.file_written(world.store, request, ())
+    written = secret_requests.file_written(world.store, request, ())
     assert (written.is_new, [service.spec.name for service in written.services]) == (False, ["web"])
     assert [(user.service, user.is_updating) for user in written.file.users] == [("other", False), ("web", True)]
-    assert secrets.file_written(world.store, evolve(request, data=None), ()).services == ()
+    assert secret_requests.file_written(world.store, evolve(request, data=None), ()).services == ()
 
 
 def test_of_a_name_that_is_not_there_nothing_is_updated_removed_or_shown(world: FilesWorld) -> None:
     for ask in (
         lambda: world.update(b"two"),
-        lambda: secrets.remove_files(world.store, SECRET, ["key"]),
-        lambda: secrets.file_view(world.store, SECRET, "key"),
-        lambda: secrets.config_content(world.store, "key", FileNumber(0)),
+        lambda: secret_requests.remove_files(world.store, SECRET, ["key"]),
+        lambda: secret_requests.file_view(world.store, SECRET, "key"),
+        lambda: secret_requests.config_content(world.store, "key", FileNumber(0)),
     ):
         with pytest.raises(SwarmError) as error:
             ask()
@@ -339,22 +339,22 @@ def test_a_rotation_that_is_larger_than_one_change_is_refused_with_another_way(w
 # --- at once -------------------------------------------------------------------------------------------------------
 def test_of_two_updates_at_once_the_second_is_refused_and_decided_anew(world: FilesWorld) -> None:
     world.create()
-    late = secrets.update_file(world.store, UpdateFile(SECRET, "key", b"late"), ME, LATER)
+    late = secret_requests.update_file(world.store, UpdateFile(SECRET, "key", b"late"), ME, LATER)
     world.update(b"two")
     assert world.refusal(late) is ErrorCode.EXISTS
     world.update(b"late")
-    assert secrets.file_view(world.store, SECRET, "key").number == 3
+    assert secret_requests.file_view(world.store, SECRET, "key").number == 3
 
 
 def test_a_service_that_is_made_while_its_secret_is_rotated_does_not_keep_the_old_one(world: FilesWorld) -> None:
     world.create()
     asked = web(task=TaskSpec(ProcessSpec(("x",)), files=(FileUse(SECRET, "key"),)))
-    spec = secrets.with_versions(world.store, asked)
+    spec = secret_requests.with_versions(world.store, asked)
     _, group = writes.create_service(world.store, spec, ME, NOW, world.ids)
-    late = (*secrets.still_newest(world.store, asked), *group)
+    late = (*secret_requests.still_newest(world.store, asked), *group)
     before = list(world.store.files.all())
-    assert secrets.still_newest(world.store, spec) == (), "who names a version wants that one"
-    world.apply(secrets.still_newest(world.store, asked))
+    assert secret_requests.still_newest(world.store, spec) == (), "who names a version wants that one"
+    world.apply(secret_requests.still_newest(world.store, asked))
     assert list(world.store.files.all()) == before
     world.update(b"two")
     assert world.refusal(late) is ErrorCode.EXISTS
@@ -369,15 +369,15 @@ def test_what_services_use_is_kept_and_all_of_them_are_named(world: FilesWorld) 
         world.using(web(name=name))
     world.using(web(name="c"), FileUse(SECRET, "other"))
     with pytest.raises(SwarmError) as error:
-        secrets.remove_files(world.store, SECRET, ["free", "KEY", "other"])
+        secret_requests.remove_files(world.store, SECRET, ["free", "KEY", "other"])
     assert error.value.code is ErrorCode.PRECONDITION
     assert error.value.text == "secret key is used by services a, b; secret other is used by service c"
     ways = (
         "swarm svc update a --secret-rm key; swarm svc update b --secret-rm key; swarm svc update c --secret-rm other"
     )
     assert hint(error) == ways
-    world.apply(secrets.remove_files(world.store, SECRET, ["free", "Free"]))
-    assert [view.name for view in secrets.file_views(world.store, SECRET)] == ["key", "other"]
+    world.apply(secret_requests.remove_files(world.store, SECRET, ["free", "Free"]))
+    assert [view.name for view in secret_requests.file_views(world.store, SECRET)] == ["key", "other"]
 
 
 def test_what_an_unfinished_update_may_return_to_is_kept(world: FilesWorld) -> None:
@@ -386,7 +386,7 @@ def test_what_an_unfinished_update_may_return_to_is_kept(world: FilesWorld) -> N
     world.change("web", web())
     world.set_update("web", UpdateState.UPDATING)
     with pytest.raises(SwarmError) as error:
-        secrets.remove_files(world.store, SECRET, ["key"])
+        secret_requests.remove_files(world.store, SECRET, ["key"])
     assert error.value.code is ErrorCode.PRECONDITION
     assert error.value.text == "an unfinished update of service web may return to secret key"
     first = file_key(SECRET, "key", FileNumber(1))
@@ -397,12 +397,12 @@ def test_a_revision_whose_version_was_removed_is_no_way_back(world: FilesWorld) 
     world.create()
     world.using(web())
     world.change("web", web())
-    world.apply(secrets.remove_files(world.store, SECRET, ["key"]))
+    world.apply(secret_requests.remove_files(world.store, SECRET, ["key"]))
     with pytest.raises(SwarmError) as error:
         writes.rollback_service(world.store, "web", None, ME, NOW)
     assert error.value.text == "revision 1 of service web needs secret key, which is not there"
     world.create(data=b"something else")
-    assert secrets.file_view(world.store, SECRET, "key").number == 2, "revision 1 named another content"
+    assert secret_requests.file_view(world.store, SECRET, "key").number == 2, "revision 1 named another content"
     with pytest.raises(SwarmError) as error:
         writes.rollback_service(world.store, "web", None, ME, NOW)
     assert "needs version 1 of secret key" in error.value.text
@@ -411,31 +411,33 @@ def test_a_revision_whose_version_was_removed_is_no_way_back(world: FilesWorld) 
 def test_a_config_is_read_in_any_version_that_is_kept(world: FilesWorld) -> None:
     world.create("motd", b"hello", CONFIG)
     world.update(b"bye", "motd", kind=CONFIG)
-    assert secrets.config_content(world.store, "motd", FileNumber(0)).data == b"bye"
-    assert secrets.config_content(world.store, "motd", FileNumber(1)).data == b"hello"
+    assert secret_requests.config_content(world.store, "motd", FileNumber(0)).data == b"bye"
+    assert secret_requests.config_content(world.store, "motd", FileNumber(1)).data == b"hello"
     with pytest.raises(SwarmError, match="it has 1, 2"):
-        secrets.config_content(world.store, "motd", FileNumber(3))
+        secret_requests.config_content(world.store, "motd", FileNumber(3))
 
 
 def test_a_template_stays_one_and_becomes_one_with_a_new_version() -> None:
     world = FilesWorld()
-    world.apply(secrets.create_file(world.store, CreateFile(CONFIG, "conf", b"{{.Task.Slot}}", {}, "golang"), NOW))
+    world.apply(
+        secret_requests.create_file(world.store, CreateFile(CONFIG, "conf", b"{{.Task.Slot}}", {}, "golang"), NOW)
+    )
     world.using(web(), FileUse(CONFIG, "conf"))
-    assert secrets.file_view(world.store, CONFIG, "conf").template == "golang"
+    assert secret_requests.file_view(world.store, CONFIG, "conf").template == "golang"
     world.update(b"{{.Task.ID}}", "conf", kind=CONFIG)
     newest = world.store.files.newest(CONFIG, "conf")
     assert newest is not None and (newest.number, newest.template) == (2, "golang")
     world.update(b"{{.Task.ID}}", "conf", kind=CONFIG, template="")
     assert [use.number for use in world.spec("web").task.files] == [3], "its tasks get other content"
     with pytest.raises(SwarmError, match="template driver 'jinja' is not known: golang"):
-        secrets.create_file(world.store, CreateFile(CONFIG, "other", b"", {}, "jinja"), NOW)
+        secret_requests.create_file(world.store, CreateFile(CONFIG, "other", b"", {}, "jinja"), NOW)
 
 
 def test_managers_and_nodes_that_do_not_know_templates_get_none() -> None:
     world = FilesWorld()
     request = CreateFile(CONFIG, "conf", b"{{.Task.Slot}}", {}, "golang")
     assert message_version(request) == FILE_TEMPLATES > message_version(evolve(request, template=""))
-    group = secrets.create_file(world.store, request, NOW)
+    group = secret_requests.create_file(world.store, request, NOW)
     assert groups.group_version(group) == FILE_TEMPLATES
     world.apply(group)
     world.using(web(), FileUse(CONFIG, "conf"))
@@ -451,8 +453,8 @@ def test_managers_and_nodes_that_do_not_know_templates_get_none() -> None:
 
 def test_a_secret_of_a_driver_has_no_content_of_its_own() -> None:
     world = FilesWorld()
-    world.apply(secrets.create_file(world.store, CreateFile(SECRET, "key", b"", {}, "", "vault"), NOW))
-    assert secrets.file_view(world.store, SECRET, "key").driver == "vault"
+    world.apply(secret_requests.create_file(world.store, CreateFile(SECRET, "key", b"", {}, "", "vault"), NOW))
+    assert secret_requests.file_view(world.store, SECRET, "key").driver == "vault"
     with pytest.raises(SwarmError, match="has its content from the driver vault") as caught:
         world.update(b"new")
     assert "svc update NAME --force" in caught.value.details["hint"]
@@ -482,10 +484,10 @@ def test_a_secret_of_a_driver_has_no_content_of_its_own() -> None:
 )
 def test_a_wrong_driver_is_refused(kind: FileKind, data: bytes, driver: str, why: str) -> None:
     with pytest.raises(SwarmError, match=why):
-        secrets.create_file(FilesWorld().store, CreateFile(kind, "key", data, {}, "", driver), NOW)
+        secret_requests.create_file(FilesWorld().store, CreateFile(kind, "key", data, {}, "", driver), NOW)
 
 
 def test_managers_that_do_not_know_secret_drivers_get_no_such_secret() -> None:
     world, request = FilesWorld(), CreateFile(SECRET, "key", b"", {}, "", "vault")
-    group = secrets.create_file(world.store, request, NOW)
+    group = secret_requests.create_file(world.store, request, NOW)
     assert message_version(request) == group_version(group) == SECRET_DRIVERS

@@ -12,7 +12,7 @@ from swarm.actors.control.services import writes
 from swarm.actors.control.services.ports import unserved, with_modes, with_ports
 from swarm.docker_api.directory import ObjectIndex
 from swarm.docker_api.fields.service import BLANK, read_service
-from swarm.docker_api.services import service_json
+from swarm.docker_api.service_json import service_json
 from swarm.model.addresses.mesh import MESH_PLUGIN
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import RaftId, ServiceId

@@ -8,7 +8,7 @@ import pytest
 from attrs import frozen
 
 from swarm.actors.engine_api.cluster.answers import ITEMS_AT_ONCE, PART_BYTES, KeptList, listed
-from swarm.http.messages import Response
+from swarm.http.values import Response
 
 
 @frozen

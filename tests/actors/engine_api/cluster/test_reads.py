@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import trio
 
-from swarm.actors.control import networks, views
-from swarm.actors.control.secrets import secrets
+from swarm.actors.control import network_requests, views
+from swarm.actors.control.secrets import secret_requests
 from swarm.actors.control.services import writes
 from swarm.actors.engine_api.cluster import reads
-from swarm.docker_api import services as docker_services
+from swarm.docker_api import service_json as docker_services
 from swarm.model.specs import ContainerSpec, GlobalJob, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
 from swarm.testing.world import World
@@ -170,8 +170,8 @@ def test_one_object_that_cannot_be_shown_fails_no_list(
             (reads, "task_text", lambda directory, texts, task: directory.view.spec_of(task).name),
             (views, "service_counts", lambda view, service: service.spec.name),
             (views, "runs", lambda spec: spec.name),
-            (networks, "_users", lambda view, network: network.name),
-            (secrets, "_users", lambda view, kind, name: name),
+            (network_requests, "_users", lambda view, network: network.name),
+            (secret_requests, "_users", lambda view, kind, name: name),
         ):
             monkeypatch.setattr(module, function, failing_for("bad", getattr(module, function), name_of))
         for _ in "ab":

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from swarm.executors.base import Running
 from swarm.executors.docker.cluster_networks import networks
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.ports.network.links import Devices
 from swarm.ports.network.rule_tables import RuleTable
 from tests.executors.docker.cluster_networks.test_networks import BACKEND, place, started, workload

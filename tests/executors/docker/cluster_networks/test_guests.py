@@ -10,7 +10,7 @@ from swarm.actors.dispatcher.permitted import DESCRIPTION_BYTES_MAX
 from swarm.executors.docker.cluster_networks.guests import GUESTS_MAX, Guests
 from swarm.executors.docker.config import LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.addresses.networks import place_of
+from swarm.model.addresses.subnets import place_of
 from swarm.model.codec.plain import dumps
 from swarm.model.ids import NodeNumber
 from swarm.model.objects import Network

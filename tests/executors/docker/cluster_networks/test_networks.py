@@ -16,7 +16,7 @@ from swarm.executors.abilities import Asker
 from swarm.executors.base import NETWORK_PLUGIN, ExecutorError, Running, TemporaryError, Workload
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.cluster_networks import networks
-from swarm.model.addresses.networks import NetworkPlace, place_of
+from swarm.model.addresses.subnets import NetworkPlace, place_of
 from swarm.model.ids import NodeId, NodeNumber, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Network, TaskAddress
 from swarm.model.specs import ContainerSpec, NetworkUse, NodeDescription, Port, ServiceSpec, TaskSpec

@@ -26,7 +26,7 @@ from swarm.executors.docker.cluster_networks.config import (
 from swarm.executors.docker.cluster_networks.networks import Networks
 from swarm.executors.docker.config import container_config
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.addresses.networks import NetworkPlace
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import MountType, NetworkMode

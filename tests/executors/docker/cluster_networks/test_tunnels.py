@@ -13,7 +13,7 @@ import pytest
 
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.cluster_networks.config import check_routes, guard_rules, tunnel_names
-from swarm.model.addresses.networks import VXLAN_PORT, NetworkPlace, bridge_name
+from swarm.model.addresses.subnets import VXLAN_PORT, NetworkPlace, bridge_name
 from swarm.ports.network.links import Devices
 from tests.chaos.net import why_not
 from tests.executors.docker.machines import run

@@ -14,7 +14,7 @@ import trio
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.connection.streams import LongAnswer
-from swarm.executors.docker.events import Changes, EventStream
+from swarm.executors.docker.engine_events import Changes, EventStream
 from swarm.model.ids import NodeId, TaskId
 from tests.executors.docker.world import DockerHarness
 

@@ -8,14 +8,14 @@ from contextlib import aclosing
 
 import trio
 
-from swarm.actors.control.streams.events import new_events
+from swarm.actors.control.streams.event_watch import new_events
 from swarm.actors.engine_api.cluster.answers import read_time
 from swarm.actors.engine_api.cluster.cluster import ClusterClient
-from swarm.docker_api.events import PAST_MAX, ApiEvent, api_events
+from swarm.docker_api.event_json import PAST_MAX, ApiEvent, api_events
 from swarm.docker_api.filters import Filters, read_any_filters
-from swarm.docker_api.services import compact
-from swarm.http.messages import JSON_TYPE, Answer, HttpRequest, Response
+from swarm.docker_api.service_json import compact
 from swarm.http.routes import Route
+from swarm.http.values import JSON_TYPE, Answer, HttpRequest, Response
 from swarm.model.ids import Instant
 from swarm.runtime.errors import SwarmError
 

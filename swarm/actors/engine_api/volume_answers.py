@@ -8,8 +8,8 @@ from typing import Any
 from attrs import evolve
 
 from swarm.actors.engine_api.engine import NO_ENGINE, EngineBackend, Got
-from swarm.docker_api.volumes import SPEC
-from swarm.http.messages import Answer, Handler, HttpRequest, ReadBody, Refusal, Response, json_response
+from swarm.docker_api.volume_json import SPEC
+from swarm.http.values import Answer, Handler, HttpRequest, ReadBody, Refusal, Response, json_response
 
 ABSENT = (404, 503)
 """If the cluster answers with one of these, the engine is asked: it has no such volume, or this node is not a manager."""

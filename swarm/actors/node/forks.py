@@ -1,8 +1,8 @@
 """Runs typed commands in copies of the daemon: forks, which have in memory what commands load for 0.2 seconds.
 
-`commands/copies.py` is the other end. A copy answers with its process ID, runs the command when it is told to, and answers with
-the exit code. It is the likeness of the command's process (`ports/system/likeness.py`). If it cannot be, or would run other code
-than is installed, it ends without a word, and the command's own process does the work.
+`commands/fork_client.py` is the other end. A copy answers with its process ID, runs the command when it is told to, and answers
+with the exit code. It is the likeness of the command's process (`ports/system/likeness.py`). If it cannot be, or would run other
+code than is installed, it ends without a word, and the command's own process does the work.
 
 A thread of the daemon may hold a lock of the C library while it forks. glibc releases those of memory, files and names in the
 copy, Python its own, and a copy uses nothing else that a thread of the daemon does.
@@ -57,7 +57,7 @@ class Request:
 
     @classmethod
     def read(cls, body: bytes) -> Request:
-        """What `_request` in `commands/copies.py` writes. Raises `ValueError` for anything else."""
+        """What `_request` in `commands/fork_client.py` writes. Raises `ValueError` for anything else."""
         identity, *rest = body.split(b"\0")
         streams = [tuple(os.fsdecode(each).split(" ")) for each in rest[: len(STANDARD)]]
         count, *rest = rest[len(STANDARD) :]

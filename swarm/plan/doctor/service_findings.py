@@ -16,7 +16,7 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
 from swarm.plan.doctor.facts import Check, Door, Finding, NameOnNetwork, ServiceFacts
-from swarm.plan.doctor.nodes import Examined
+from swarm.plan.doctor.node_findings import Examined
 from swarm.plan.doctor.sources import let_in
 from swarm.plan.doctor.words import listed, shortened, typed
 

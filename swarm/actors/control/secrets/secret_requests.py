@@ -19,7 +19,7 @@ from swarm.model.codec.changes import encode_groups
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import ClusterFile, Service, name_key
 from swarm.model.quote import quoted
-from swarm.model.rules.secrets import TEMPLATES, file_problems
+from swarm.model.rules.secret_rules import TEMPLATES, file_problems
 from swarm.model.rules.spec_changes import changed_uses
 from swarm.model.specs import NEWEST, FileUse, ServiceSpec
 from swarm.model.states import HALTED, UNDER_WAY, FileKind, UpdateState

@@ -26,7 +26,7 @@ from attrs import frozen
 
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine
 from swarm.http.client import BadAnswer, fetch, read
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, header
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, header
 from swarm.model.states import MoveStep
 from swarm.ports import threads
 from swarm.ports.storage import arrivals, disk, kept_copies

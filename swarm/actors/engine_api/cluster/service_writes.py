@@ -18,8 +18,8 @@ from swarm.actors.engine_api.refusals import in_words_of_docker
 from swarm.docker_api.came import Came
 from swarm.docker_api.directory import ObjectIndex
 from swarm.docker_api.fields.service import BLANK, read_service
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.http.routes import Route
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.model.ids import Version
 from swarm.model.objects import Service
 from swarm.model.quote import brief

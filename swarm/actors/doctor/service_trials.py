@@ -20,8 +20,8 @@ from swarm.model.specs import ContainerSpec
 from swarm.model.states import Protocol, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.doctor.facts import Answer, Door, Finding, NameOnNetwork, ServiceFacts
-from swarm.plan.doctor.nodes import Examined
-from swarm.plan.doctor.services import (
+from swarm.plan.doctor.node_findings import Examined
+from swarm.plan.doctor.service_findings import (
     DOORS_MAX,
     NAMES_MAX,
     Entry,

@@ -14,7 +14,7 @@ from swarm.docker_api.directory import derived_id
 from swarm.docker_api.filters import Filters
 from swarm.docker_api.times import nanoseconds_of
 from swarm.model.ids import Instant
-from swarm.plan.events import ClusterEvent, Subject
+from swarm.plan.narration import ClusterEvent, Subject
 
 PAST_MAX = 256
 """Most past events that a client gets, as with Docker."""

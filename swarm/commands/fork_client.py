@@ -123,7 +123,7 @@ def _is_own(connection: socket) -> bool:
 
 
 def _request(arguments: Sequence[str]) -> bytes:
-    """What `Request.read` in `actors/node/copies.py` reads."""
+    """What `Request.read` in `actors/node/forks.py` reads."""
     streams = (f"{stream.encoding} {stream.errors}" for stream in (sys.stdin, sys.stdout, sys.stderr))
     texts = [identity(), *streams, str(len(arguments)), *arguments]
     fields = [*map(os.fsencode, texts), *(name + b"=" + value for name, value in os.environb.items())]

@@ -11,7 +11,7 @@ from swarm.docker_api.directory import ObjectIndex, network_id
 from swarm.docker_api.fields.container import UNSHOWN
 from swarm.docker_api.fields.service import RESTART, TASK, UPDATE, show_service
 from swarm.docker_api.times import time_text
-from swarm.model.addresses.networks import virtual_address
+from swarm.model.addresses.subnets import virtual_address
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.specs import GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec, UpdateConfig

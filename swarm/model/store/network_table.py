@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from swarm.model.addresses.networks import highest_number
+from swarm.model.addresses.subnets import highest_number
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Network, Revision, Service, network_key
 from swarm.model.specs import FIRST_VERSION, NetworkUse, TaskSpec

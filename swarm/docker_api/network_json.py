@@ -8,8 +8,8 @@ from typing import Any
 from swarm.docker_api.came import Came
 from swarm.docker_api.directory import ObjectIndex, derived_id, network_id
 from swarm.docker_api.times import NONE, time_text
-from swarm.model.addresses.networks import NetworkSpec
 from swarm.model.addresses.networks_ipv6 import by_family
+from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.objects import Network, network_key
 from swarm.model.quote import brief
 from swarm.model.states import TaskState

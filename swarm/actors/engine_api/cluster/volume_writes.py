@@ -1,4 +1,4 @@
-"""Handles requests about volumes that drivers make. `engine_api/volumes.py` adds those of the node's engine."""
+"""Handles requests about volumes that drivers make. `engine_api/volume_answers.py` adds those of the node's engine."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from swarm.actors.engine_api.cluster.writes import REMOVED
 from swarm.actors.engine_api.refusals import in_words_of_docker
 from swarm.docker_api.came import Came
 from swarm.docker_api.filters import read_any_filters
-from swarm.docker_api.volumes import read_availability, read_volume, volume_json
-from swarm.http.messages import Answer, HttpRequest, Response, json_response
+from swarm.docker_api.volume_json import read_availability, read_volume, volume_json
 from swarm.http.routes import Route
+from swarm.http.values import Answer, HttpRequest, Response, json_response
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError

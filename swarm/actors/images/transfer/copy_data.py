@@ -24,9 +24,9 @@ from attrs import define, field
 
 from swarm.actors.images.transfer.client import PAUSED
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine
-from swarm.actors.images.transfer.volumes import Dial, asked, message_of, place_of, receive, source_of
+from swarm.actors.images.transfer.volume_data import Dial, asked, message_of, place_of, receive, source_of
 from swarm.http.client import read
-from swarm.http.messages import Answer, HttpRequest, Refusal, Response, json_response
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.ports import threads
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk, kept_copies

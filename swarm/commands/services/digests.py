@@ -31,7 +31,7 @@ def with_credentials(spec: ServiceSpec) -> ServiceSpec:
     runtime = spec.task.runtime
     assert isinstance(runtime, ContainerSpec), "only containers have images"
     from swarm.executors.base import ExecutorError
-    from swarm.executors.docker.images import credentials_for  # loads an engine's client, as below
+    from swarm.executors.docker.pulls import credentials_for  # loads an engine's client, as below
 
     try:
         found = credentials_for(runtime.image) or runtime.registry_auth
@@ -142,7 +142,7 @@ def with_digest(
     from swarm.executors.base import ExecutorError
 
     # Loads an engine's client, which only commands that need it should wait for.
-    from swarm.executors.docker.images import RegistrySilent, image_of_now
+    from swarm.executors.docker.pulls import RegistrySilent, image_of_now
 
     registry = registry_of(runtime.image)
     if registry in silent:

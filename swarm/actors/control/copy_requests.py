@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.control.volumes import find_volume
+from swarm.actors.control.volume_requests import find_volume
 from swarm.model.changes import Create, Group, Update
 from swarm.model.copies import COPIES_MAX, EVERY_S_MIN, CopyRule, OnLoss
 from swarm.model.ids import Instant

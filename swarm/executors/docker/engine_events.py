@@ -18,7 +18,7 @@ from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.connection.streams import LongAnswer
-from swarm.executors.docker.copies import is_copy
+from swarm.executors.docker.lookalikes import is_copy
 from swarm.model.ids import NodeId, TaskId
 from swarm.ports import threads
 

@@ -17,7 +17,7 @@ from swarm.actors.control.in_use import needed, possible_users, present_users, r
 from swarm.actors.unshown import shown
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.mesh import TUNNEL_PLUGIN
-from swarm.model.addresses.networks import (
+from swarm.model.addresses.subnets import (
     CHOSEN_PREFIX,
     MTU_MAX,
     MTU_MIN,
