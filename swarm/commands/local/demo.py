@@ -208,7 +208,7 @@ def run_service(demo: Demo, prefix: int) -> None:
     """Run six replicas of a real HTTP server, one port per slot, on the workers."""
     say(f"a service of {REPLICAS} replicas of a real HTTP server, one port per slot")
     arguments = ["svc", "create", "--name", "web", "--replicas", str(REPLICAS), "--constraint", "node.role==worker"]
-    arguments += ["--replace-after", "1s", "--restart-delay", "0s", "--timeout", "30s"]
+    arguments += ["--replace-after", "1s", "--restart-delay", "0s", "--update-monitor", "1s", "--timeout", "30s"]
     for name, value in (
         ("SERVICE", "{{.Service.Name}}"),
         ("SLOT", "{{.Task.Slot}}"),
