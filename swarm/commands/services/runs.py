@@ -10,6 +10,7 @@ from swarm.commands.progress import Wait, interrupted
 from swarm.model.ids import TaskId
 from swarm.model.objects import Service
 from swarm.model.runs import Run, RunState
+from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.plan.narration import Subject
 from swarm.ports.clock import pause
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -70,6 +71,9 @@ def _over(context: Context, service: Service, number: int) -> Run | None:
 def runs(context: Context, who: str) -> None:
     """List the last runs of a job, the newest first."""
     service = context.ask(GetService(who)).service
+    if not isinstance(service.spec.mode, ReplicatedJob | GlobalJob):
+        name = service.spec.name
+        stop(f"service {name} is no job: it runs all the time", hint=f"swarm svc ps {name} lists its tasks")
     found = service.runs[::-1]
     context.show(found, [str(run.number) for run in found if run.number], lambda: _print(context, found))
 

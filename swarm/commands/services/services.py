@@ -17,6 +17,7 @@ from swarm.commands.services.digests import resolved, with_credentials
 from swarm.commands.services.fields import spec_fields
 from swarm.commands.services.many import confirm_many
 from swarm.commands.services.scaling import step_text
+from swarm.commands.services.schedule import schedule_text
 from swarm.commands.services.spec import changed_spec, new_spec, scaled_spec
 from swarm.commands.services.task_table import print_tasks
 from swarm.commands.services.usage_columns import with_usage
@@ -62,7 +63,12 @@ def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan
     if not flags.get("no_resolve_image"):
         spec = resolved(context, spec, set(), flags.get("image_from", ""), plan=plan)
     written = context.ask(CreateService(spec, plan_only=plan))
-    _after_write(context, written, plan, wait)
+    when = (
+        f"its tasks would start by its schedule: {schedule_text(spec.schedule)}"
+        if spec.schedule
+        else "no task would start"
+    )
+    _after_write(context, written, plan, wait, f"{spec.name} would be created; {when}")
 
 
 def update(context: Context, who: str, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: Wait) -> None:
@@ -157,10 +163,12 @@ def change(context: Context, who: str, changed: Callable[[ServiceSpec], ServiceS
     raise AssertionError("the loop returns or raises")
 
 
-def _after_write(context: Context, written: ServiceWritten, plan: bool, wait: Wait) -> None:
+def _after_write(
+    context: Context, written: ServiceWritten, plan: bool, wait: Wait, empty_plan: str = "nothing would change"
+) -> None:
     tell_warnings(written)
     if plan:
-        _print_plan(context, written)
+        _print_plan(context, written, empty_plan)
         return
     id = written.service.id
     context.show(written.service, [id], lambda: output.print_lines([id]))
@@ -175,7 +183,7 @@ def tell_warnings(written: ServiceWritten) -> None:
         output.note(f"warning: {warning}")
 
 
-def _print_plan(context: Context, written: ServiceWritten) -> None:
+def _print_plan(context: Context, written: ServiceWritten, empty_plan: str) -> None:
     """Show the plan. Tasks that stay are only counted, so that the changes of a large service stand out."""
     if context.json:
         output.print_json(written.plan)
@@ -186,7 +194,7 @@ def _print_plan(context: Context, written: ServiceWritten) -> None:
         rows = [(line.verb, str(line.slot), line.node_name or "-", line.text) for line in doing]
         output.print_table(("ACTION", "SLOT", "NODE", "WHY"), rows)
     else:
-        output.print_lines(["nothing would change"])
+        output.print_lines([empty_plan])
     for verb, count in sorted(written.left_out.items()):
         if verb != KEEP:
             output.note(f"{count} more to {verb}")
