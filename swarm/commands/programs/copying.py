@@ -40,7 +40,7 @@ class Place:
         return self.path.endswith("/.") or self.path == "."
 
 
-def place_of(text: str, empty: str = "/") -> Place:
+def place_of(text: str, empty: str = "") -> Place:
     """A typed path. One with a colon that begins with `/` or `.` is of this machine, as with `docker cp`. `empty` is what `NAME:`
     alone means."""
     who, colon, path = text.partition(":")
@@ -54,6 +54,8 @@ def run(context: Context, source: str, target: str, *, keeps_owners: bool) -> No
     there, here = place_of(source), place_of(target, ".")  # the root of a plain process is that of its node
     if bool(there.who) is bool(here.who):
         usage("one of the two has to be in a task, as NAME:PATH, and the other one on this machine")
+    if there.who and not there.path:
+        usage(f"{source} names no file: write {source}PATH, or {source}. for all that the task's directory holds")
     try:
         if there.who:
             _fetch(context, there, here.path)

@@ -1,0 +1,18 @@
+"""What `swarm cp` refuses before it asks anybody."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarm.commands.context import Context, ExitCode
+from swarm.commands.programs import copying
+
+
+def test_a_source_in_a_task_needs_a_path(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """The root of a plain process is that of its node."""
+    with pytest.raises(SystemExit) as end:
+        copying.run(Context(str(tmp_path / "swarm.sock")), "web.1:", str(tmp_path), keeps_owners=False)
+    assert end.value.code == ExitCode.USAGE
+    assert "web.1:PATH" in capsys.readouterr().err
