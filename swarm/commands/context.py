@@ -168,6 +168,12 @@ def socket_of(socket: str | None, state_dir: str | None) -> str | None:
     return str(directory / SOCKET_NAME) if socket is None and directory else socket
 
 
+def state_dir_of(state_dir: str | None) -> Path:
+    """The state directory that was named, else the one with the socket of `SWARM_SOCKET`, else the default."""
+    socket = os.environ.get("SWARM_SOCKET")
+    return typed_path("--state-dir", state_dir) or (Path(socket).absolute().parent if socket else default_state_dir())
+
+
 def typed_name(what: str, text: str | None) -> str:
     """The name that was typed, empty when none was. Typing an empty one ends the command: it would mean everything."""
     if text == "":

@@ -180,24 +180,29 @@ def unit(state_dir: StateDir = None) -> None:
 Passphrase = Annotated[
     str | None, typer.Option("--passphrase", help="Passphrase: - or @FILE; else SWARM_PASSPHRASE; else not encrypted")
 ]
+LogDir = Annotated[
+    str | None,
+    typer.Option(
+        "--state-dir", help="The manager's state directory (default: that of SWARM_SOCKET, else the usual one)"
+    ),
+]
 
 
 @app.command("log")
 def log(
     last: Annotated[int | None, typer.Option("--last", "-n", help="How many entries (default: 100; 0: all)")] = 100,
     grep: Annotated[str, typer.Option("--grep", metavar="TEXT", help="Only entries with this text: web.3")] = "",
-    state_dir: StateDir = None,
+    state_dir: LogDir = None,
     format: Format = "table",
 ) -> None:
     """Show what the managers decided, as this manager's disk has it: each step and its reason.
 
     It also works while the manager is stopped or without a quorum.
     """
-    from swarm.commands.context import typed_path
+    from swarm.commands.context import state_dir_of
     from swarm.commands.local import log
-    from swarm.ports.storage.paths import default_state_dir
 
-    log.show(typed_path("--state-dir", state_dir) or default_state_dir(), last or None, grep, format == "json")
+    log.show(state_dir_of(state_dir), last or None, grep, format == "json")
 
 
 @app.command("replay")
@@ -215,7 +220,7 @@ def replay(
     differences: Annotated[
         bool, typer.Option("--differences", help="Only what would be decided otherwise today")
     ] = False,
-    state_dir: StateDir = None,
+    state_dir: LogDir = None,
     passphrase: Passphrase = None,
     format: Format = "table",
 ) -> None:
@@ -223,13 +228,11 @@ def replay(
 
     Nothing is changed. It also works while the manager is stopped or without a quorum.
     """
-    from swarm.commands.context import typed_path
+    from swarm.commands.context import state_dir_of
     from swarm.commands.local import replay
-    from swarm.ports.storage.paths import default_state_dir
 
-    directory = typed_path("--state-dir", state_dir) or default_state_dir()
     query = replay.Query(since, until, grep, differences)
-    replay.show(directory, file, passphrase, query, now(), format == "json")
+    replay.show(state_dir_of(state_dir), file, passphrase, query, now(), format == "json")
 
 
 @app.command()
