@@ -42,7 +42,7 @@ def drill(
 ) -> None:
     """Lose a machine for real, for a moment, and measure what that costs.
 
-    It stands still with all its tasks, and goes on by itself. The command shows first what would happen, and refuses if
+    It stands still with all its tasks, and resumes automatically. The command shows first what would happen, and refuses if
     something is missing already.
     """
     from swarm.commands import drill as drills

@@ -74,7 +74,7 @@ def cluster_update(
     ] = None,
     rebalance: Annotated[
         str | None,
-        typer.Option("--rebalance", help="auto: tasks move by themselves to nodes that came late; off (default)"),
+        typer.Option("--rebalance", help="auto: tasks move automatically to nodes that came late; off (default)"),
     ] = None,
 ) -> None:
     """Change the cluster's settings; changes take effect at once."""
