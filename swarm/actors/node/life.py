@@ -31,7 +31,7 @@ from swarm.wire.routing.router import open_router
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 1.0
+CHECK_S = 1.0
 """Seconds between checks of what a node waits for, since not every change of it sends news."""
 LATE_S = 30.0
 """Seconds after which the caller is told that starting may take long: other managers are down, or the node was
@@ -159,5 +159,5 @@ async def _report_start(front: NodeActor, callbacks: StartCallbacks, founded: bo
         if status.state != shown:
             shown = status.state
             callbacks.waiting(shown)
-        with trio.move_on_after(LOOK_S):
+        with trio.move_on_after(CHECK_S):
             await news.wait()
