@@ -9,18 +9,16 @@ from __future__ import annotations
 
 from functools import partial
 
-from swarm.actors.context import ManagerContext
+from attrs import evolve
+
 from swarm.actors.control import network_requests, views
 from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.driver_volumes import with_driver_volumes
-from swarm.actors.control.driver_volumes_api import DriverVolumesApi
 from swarm.actors.control.foresight import ForesightApi
 from swarm.actors.control.lookup import find_node, find_service, find_task
 from swarm.actors.control.names import names
 from swarm.actors.control.nodes_api import NodesApi
-from swarm.actors.control.programs_api import ProgramsApi
 from swarm.actors.control.requests import Read
-from swarm.actors.control.runs_api import RunsApi
 from swarm.actors.control.secrets.secret_requests import still_newest, with_versions
 from swarm.actors.control.services import writes
 from swarm.actors.control.services.endpoints import with_endpoint_mode
@@ -32,9 +30,10 @@ from swarm.actors.control.streams.overview import follow_cluster
 from swarm.actors.control.streams.progress import follow_service
 from swarm.actors.control.volumes_api import VolumesApi
 from swarm.actors.unshown import shown
-from swarm.model.changes import Create, Group
+from swarm.model.changes import Create, Group, Update
 from swarm.model.ids import NodeId, ServiceId
-from swarm.model.objects import Network, Revision, Service
+from swarm.model.objects import Network, ProgramNote, Revision, Service
+from swarm.model.people import MARK
 from swarm.model.specs import ServiceSpec
 from swarm.model.spelling import as_stored
 from swarm.model.store.view import StoreView
@@ -48,6 +47,8 @@ from swarm.wire.messages import networks as networks_api
 from swarm.wire.messages.events import EventsSeen, FollowEvents
 from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.overview import ClusterChanges, WatchCluster
+from swarm.wire.messages.programs import NoteProgram
+from swarm.wire.messages.runs import RunStarted, StartRun
 
 
 def accepted(view: StoreView, asked: ServiceSpec, former: Service | None = None) -> tuple[ServiceSpec, tuple[str, ...]]:
@@ -62,14 +63,8 @@ def accepted(view: StoreView, asked: ServiceSpec, former: Service | None = None)
     return spec if former is None else as_stored(spec, former.spec), warnings + more
 
 
-class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, DriverVolumesApi, ProgramsApi):
+class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
     """Serves `swarm/wire/messages/control.py`."""
-
-    def __init__(self, manager: ManagerContext) -> None:
-        super().__init__(manager)
-        self._aside = manager.aside
-        self._journal = manager.journal
-        self._usages = manager.usages
 
     # --- services --------------------------------------------------------------------------------------------------
     @on(api.CreateService)
@@ -79,7 +74,7 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
         def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
             spec, warnings = accepted(view, request.spec)
             id, group = writes.create_service(
-                view, spec, self._author(turn), self._clock.now(), self._entropy, request.message
+                view, spec, self._author(turn), self._clock.now(), self._manager.entropy, request.message
             )
             group = (*still_newest(view, request.spec), *group)
             return group, lambda after: api.ServiceWritten(find_service(after, id), warnings)
@@ -109,20 +104,20 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
     def _preview(self, turn: Turn[api.ServiceWritten], asked: ServiceSpec, update: api.UpdateService | None) -> None:
         """Refuse what the write would refuse, then simulate the change on a copy of the state, one slice at a time."""
 
-        async def look() -> api.ServiceWritten:
+        async def answer() -> api.ServiceWritten:
             view = await self._barrier()
             former = None if update is None else find_service(view, update.id)
             (spec, warnings), now = accepted(view, asked, former), self._clock.now()
             if update is None:
-                writes.create_service(view, spec, NodeId(""), now, self._entropy)
+                writes.create_service(view, spec, NodeId(""), now, self._manager.entropy)
                 service = Service(ServiceId(""), spec)
             else:
                 writes.update_service(view, update.id, update.version, spec, NodeId(""), now)
                 service = find_service(view, update.id)
-            slices = preview_slices(dump_of(view), view.version, spec, now, self._entropy)
+            slices = preview_slices(dump_of(view), view.version, spec, now, self._manager.entropy)
             return views.planned(service, warnings, await in_slices(slices))
 
-        self.answer_in_job(turn, look)
+        self.answer_in_job(turn, answer)
 
     @on(api.RollbackService)
     def rollback_service(self, request: api.RollbackService, turn: Turn[api.ServiceWritten]) -> None:
@@ -138,17 +133,18 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
 
     @on(api.RemoveService)
     def remove_service(self, request: api.RemoveService, turn: Turn[Service]) -> None:
-        """Remove a service, and answer with it."""
+        self._write_and_return(turn, lambda view: writes.remove_service(view, request.who))
 
-        def decide(view: StoreView) -> tuple[Group, Read[Service]]:
-            service, group = writes.remove_service(view, request.who)
-            return group, lambda after: service
+    @on(StartRun)
+    def start_run(self, request: StartRun, turn: Turn[RunStarted]) -> None:
+        def decide(view: StoreView) -> tuple[Group, Read[RunStarted]]:
+            job, number = writes.start_run(view, request.who, self._author(turn), self._clock.now())
+            return (Update(job),), lambda after: RunStarted(find_service(after, job.id), number)
 
         self._write(turn, decide)
 
     @on(api.ListServices)
     def list_services(self, request: api.ListServices, turn: Turn[tuple[api.ServiceView, ...]]) -> None:
-        """List all services."""
         self._read(turn, request.stale, self._service_views)
 
     def _service_views(self, view: StoreView) -> tuple[api.ServiceView, ...]:
@@ -159,16 +155,11 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
 
     def _service_view(self, view: StoreView, service: Service) -> api.ServiceView:
         is_failing = keeps_failing(view, service, self._clock.now())
-        return views.service_view(view, service, self._aside.why(service.id), keeps_failing=is_failing)
+        return views.service_view(view, service, self._manager.aside.why(service.id), keeps_failing=is_failing)
 
     @on(api.GetService)
     def get_service(self, request: api.GetService, turn: Turn[api.ServiceView]) -> None:
-        """Get one service."""
-
-        def answer(view: StoreView) -> api.ServiceView:
-            return self._service_view(view, find_service(view, request.who))
-
-        self._read(turn, request.stale, answer)
+        self._read(turn, request.stale, lambda view: self._service_view(view, find_service(view, request.who)))
 
     @on(api.ListRevisions)
     def list_revisions(self, request: api.ListRevisions, turn: Turn[tuple[Revision, ...]]) -> None:
@@ -181,15 +172,14 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
 
         def answer(view: StoreView) -> api.ServiceWhy:
             service = find_service(view, request.who)
-            why = service_why(view, service, self._clock.now(), self._aside.why(service.id))
-            return with_scaling(why, view, service, self._usages)
+            why = service_why(view, service, self._clock.now(), self._manager.aside.why(service.id))
+            return with_scaling(why, view, service, self._manager.usages)
 
         self._read(turn, False, answer)
 
     @on(api.WatchService)
     def watch_service(self, request: api.WatchService, turn: StreamTurn[ServiceProgress]) -> None:
-        """Stream the progress of a service."""
-        self._tell_in_job(turn, follow_service, self._store, request, self._clock, turn.sink, self._aside.why)
+        self._tell_in_job(turn, follow_service, self._store, request, self._clock, turn.sink, self._manager.aside.why)
 
     @on(GetNames)
     def get_names(self, request: GetNames, turn: Turn[tuple[str, ...]]) -> None:
@@ -210,24 +200,34 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
             else:
                 tasks = view.tasks_of_node(node.id) if node is not None else view.tasks()
             wanted = (task for task in tasks if request.all or task.is_live)
-            return views.task_views(view, wanted, self._aside.why)
+            return views.task_views(view, wanted, self._manager.aside.why)
 
         self._read(turn, request.stale, answer)
 
     @on(api.GetTask)
     def get_task(self, request: api.GetTask, turn: Turn[api.TaskView]) -> None:
-        """Get one task."""
         self._read(turn, False, lambda view: views.task_view(view, find_task(view, request.who)))
+
+    @on(NoteProgram)
+    def note_program(self, request: NoteProgram, turn: Turn[None]) -> None:
+        """Record a program that an operator runs in a task, which becomes an event. Does nothing if the task is gone."""
+
+        def decide(view: StoreView) -> Group:
+            task = view.task(request.task_id)
+            if task is None:
+                return ()
+            author = NodeId(f"{MARK}{request.person}") if request.person else self._author(turn)
+            return (Update(evolve(task, last_program=ProgramNote(self._clock.now(), author, request.text))),)
+
+        self._write_then_read(turn, decide, lambda after: None)
 
     @on(FollowEvents)
     def follow_events(self, request: FollowEvents, turn: StreamTurn[EventsSeen]) -> None:
-        """Stream what changes in the cluster."""
-        self._tell_in_job(turn, follow_events, self._store, self._journal, request, self._clock, turn.sink)
+        self._tell_in_job(turn, follow_events, self._store, self._manager.journal, request, self._clock, turn.sink)
 
     # --- networks --------------------------------------------------------------------------------------------------
     @on(networks_api.CreateNetwork)
     def create_network(self, request: networks_api.CreateNetwork, turn: Turn[networks_api.NetworkCreated]) -> None:
-        """Create a network."""
 
         def decide(view: StoreView) -> tuple[Group, Read[networks_api.NetworkCreated]]:
             network, warnings = network_requests.new_network(view, request, self._clock.now())
@@ -239,38 +239,21 @@ class ControlApi(NodesApi, RunsApi, ClusterApi, ForesightApi, VolumesApi, Driver
 
     @on(networks_api.RemoveNetworks)
     def remove_networks(self, request: networks_api.RemoveNetworks, turn: Turn[tuple[Network, ...]]) -> None:
-        """Remove networks, and answer with them."""
-
-        def decide(view: StoreView) -> tuple[Group, Read[tuple[Network, ...]]]:
-            removed, group = network_requests.remove_networks(view, request.names)
-            return group, lambda after: removed
-
-        self._write(turn, decide)
+        self._write_and_return(turn, lambda view: network_requests.remove_networks(view, request.names))
 
     @on(networks_api.ListNetworks)
     def list_networks(
         self, request: networks_api.ListNetworks, turn: Turn[tuple[networks_api.NetworkView, ...]]
     ) -> None:
-        """List all networks."""
         self._read(turn, request.stale, network_requests.network_views)
 
     @on(networks_api.InspectNetwork)
     def inspect_network(self, request: networks_api.InspectNetwork, turn: Turn[networks_api.NetworkDetails]) -> None:
-        """Get one network in detail."""
         self._read(turn, False, lambda view: network_requests.network_details(view, request.name))
 
     # --- cluster ---------------------------------------------------------------------------------------------------
     @on(WatchCluster)
     def watch_cluster(self, request: WatchCluster, turn: StreamTurn[ClusterChanges]) -> None:
         """Stream the nodes, services and tasks, and their changes."""
-        self._tell_in_job(
-            turn,
-            follow_cluster,
-            self._store,
-            self._raft,
-            self._journal,
-            self._clock,
-            turn.sink,
-            self._aside,
-            self._usages,
-        )
+        journal, aside, usages = self._manager.journal, self._manager.aside, self._manager.usages
+        self._tell_in_job(turn, follow_cluster, self._store, self._raft, journal, self._clock, turn.sink, aside, usages)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.context import ManagerContext
 from swarm.actors.control.lookup import find_node
 from swarm.actors.control.requests import OperatorsActor
 from swarm.actors.control.slices import in_slices
@@ -29,23 +28,19 @@ TASKS_MAX = 10_000
 class ForesightApi(OperatorsActor):
     """Looks ahead on a copy of the state."""
 
-    def __init__(self, manager: ManagerContext) -> None:
-        super().__init__(manager)
-        self._entropy = manager.entropy
-
     @on(Foresee)
     def foresee(self, request: Foresee, turn: Turn[Foresight]) -> None:
         """Say what would become of the tasks."""
 
-        async def look() -> Foresight:
+        async def answer() -> Foresight:
             view = await self._barrier()
-            happening = _happening(view, request, self._entropy)
+            happening = _happening(view, request, self._manager.entropy)
             happening = evolve(happening, loses_leader=self._me in happening.lost)
-            slices = foresee(dump_of(view), view.version, happening, self._clock.now(), self._entropy)
+            slices = foresee(dump_of(view), view.version, happening, self._clock.now(), self._manager.entropy)
             found = await in_slices(slices)
             return evolve(found, tasks=found.tasks[:TASKS_MAX], left_out=max(0, len(found.tasks) - TASKS_MAX))
 
-        self.answer_in_job(turn, look)
+        self.answer_in_job(turn, answer)
 
 
 def _happening(view: StoreView, request: Foresee, ids: Ids) -> Happening:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 from swarm.model.changes import Kind
@@ -25,12 +25,7 @@ possibilities."""
 def find_service(view: StoreView, who: str) -> Service:
     """The service with this ID, name (in any case) or ID prefix. Otherwise NOT_FOUND, or INVALID if ambiguous."""
     found = view.service(ServiceId(who)) or view.service_named(who)
-    if found is not None:
-        return found
-    id = _by_prefix(view, Kind.SERVICE, "service", who, "swarm svc ls lists them")
-    service = view.service(ServiceId(id))
-    assert service is not None, "the prefix index names stored objects"
-    return service
+    return found or _by_prefix(view, Kind.SERVICE, who, lambda id: view.service(ServiceId(id)), "swarm svc ls")
 
 
 def find_node(view: StoreView, who: str) -> Node:
@@ -50,25 +45,14 @@ def find_node(view: StoreView, who: str) -> Node:
         if len(ids) > 1:
             raise _ambiguous("node", who, ids)
         return named[0]
-    id = _by_prefix(view, Kind.NODE, "node", who, "swarm node ls lists them")
-    node = view.node(NodeId(id))
-    assert node is not None, "the prefix index names stored objects"
-    return node
+    return _by_prefix(view, Kind.NODE, who, lambda id: view.node(NodeId(id)), "swarm node ls")
 
 
 def find_task(view: StoreView, who: str) -> Task:
     """The task with this ID, name or ID prefix. Names are `service.slot`, which means the newest task in the slot, and
     `service.slot.id`."""
-    found = view.task(TaskId(who))
-    if found is not None:
-        return found
-    named = _named_task(view, who)
-    if named is not None:
-        return named
-    id = _by_prefix(view, Kind.TASK, "task", who, "swarm task ls --all lists them")
-    task = view.task(TaskId(id))
-    assert task is not None, "the prefix index names stored objects"
-    return task
+    found = view.task(TaskId(who)) or _named_task(view, who)
+    return found or _by_prefix(view, Kind.TASK, who, lambda id: view.task(TaskId(id)), "swarm task ls --all")
 
 
 def _named_task(view: StoreView, who: str) -> Task | None:
@@ -101,13 +85,16 @@ def the_cluster(view: StoreView) -> Cluster:
     return view.cluster
 
 
-def _by_prefix(view: StoreView, kind: Kind, noun: str, who: str, hint: str) -> str:
+def _by_prefix(view: StoreView, kind: Kind, who: str, get: Callable[[str], T | None], list_command: str) -> T:
     ids = list(view.ids_with_prefix(kind, who)) if len(who) >= PREFIX_MIN else []
-    if len(ids) == 1:
-        return ids[0]
-    if ids:
-        raise _ambiguous(noun, who, ids)
-    raise SwarmError(ErrorCode.NOT_FOUND, f"there is no {noun} {quoted(who)}", {"hint": hint})
+    if len(ids) > 1:
+        raise _ambiguous(kind.value, who, ids)
+    if not ids:
+        hint = f"{list_command} lists them"
+        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no {kind.value} {quoted(who)}", {"hint": hint})
+    found = get(ids[0])
+    assert found is not None, "the prefix index names stored objects"
+    return found
 
 
 def _ambiguous(noun: str, who: str, ids: Iterable[str]) -> SwarmError:

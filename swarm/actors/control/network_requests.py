@@ -6,9 +6,9 @@ A subnet must not contain addresses that are in use elsewhere, or the cluster's 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from functools import partial
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
 from attrs import evolve
 
@@ -77,7 +77,9 @@ def new_network(view: StoreView, request: CreateNetwork, now: Instant) -> tuple[
         wrong = f"MTU {request.mtu} is too short for IPv6, which needs {networks_ipv6.MTU_MIN}"
     if wrong:
         raise SwarmError(ErrorCode.INVALID, wrong)
-    subnet, part_prefix = (_chosen(view, request.subnet), 0) if request.subnet else _free(view)
+    subnet, part_prefix = (
+        (_chosen(view, request.subnet, subnet_problem(request.subnet)), 0) if request.subnet else _free(view)
+    )
     number = _free_number(view)
     subnet_ipv6 = _subnet_ipv6(view, request, number)
     older = older_managers(view, ATTACHABLE_NETWORKS) if request.is_attachable else []
@@ -95,8 +97,11 @@ def new_network(view: StoreView, request: CreateNetwork, now: Instant) -> tuple[
         subnet_ipv6=subnet_ipv6,
         part_prefix=part_prefix,
     )
-    warnings = _warnings(view, network) if request.subnet else ()
-    return network, (*warnings, *_too_small(view, network), *_public(network), *_not_attachable(older))
+    of_subnet = _warnings(network) if request.subnet else ()
+    warnings = (*of_subnet, *_too_small(view, network), *_public(network))
+    if older:
+        warnings += (f"the network is not attachable, since manager {older[0]} runs an older version of swarm",)
+    return network, warnings
 
 
 def _public(network: Network) -> Iterator[str]:
@@ -106,11 +111,6 @@ def _public(network: Network) -> Iterator[str]:
         found.append(network.subnet_ipv6)
     for subnet in found:
         yield f"subnet {subnet} has public addresses, which containers on this network cannot reach elsewhere"
-
-
-def _not_attachable(older: Sequence[str]) -> Iterator[str]:
-    if older:
-        yield f"the network is not attachable, since manager {older[0]} runs an older version of swarm"
 
 
 def _free_number(view: StoreView) -> int:
@@ -142,13 +142,18 @@ def _sizes(view: StoreView) -> list[tuple[int, int]]:
     return [small] if is_small else [(ROOMY_PREFIX, 0), small]
 
 
-def _chosen(view: StoreView, text: str) -> str:
-    """The subnet that the operator chose. INVALID says what is wrong with it."""
-    problem = subnet_problem(text)
+def _chosen(view: StoreView, text: str, problem: str | None) -> str:
+    """The subnet that the operator chose. INVALID if it has a `problem`, or another network or a node has addresses of it."""
     if problem:
         raise _refused(problem)
-    subnet = IPv4Network(text)
-    _check_unused(view, subnet)
+    subnet = ip_network(text)
+    for network in view.networks.all():
+        for other in filter(None, (network.subnet, network.subnet_ipv6)):
+            if overlap(str(subnet), other):
+                raise _refused(f"subnet {subnet} has addresses of network {network.name}, which has {other}")
+    for address, node in _node_addresses(view).items():
+        if address in subnet:
+            raise _refused(f"subnet {subnet} has the address of node {node}, {address}, which would become unreachable")
     return str(subnet)
 
 
@@ -168,23 +173,7 @@ def _subnet_ipv6(view: StoreView, request: CreateNetwork, number: int) -> str:
             hint = "--subnet takes one from elsewhere, as in --subnet fd00:1:2:3::/64"
             raise SwarmError(ErrorCode.PRECONDITION, "all IPv6 subnets of the cluster are taken", {"hint": hint})
         return found
-    problem = networks_ipv6.subnet_problem(request.subnet_ipv6)
-    if problem:
-        raise _refused(problem)
-    subnet = IPv6Network(request.subnet_ipv6)
-    _check_unused(view, subnet)
-    return str(subnet)
-
-
-def _check_unused(view: StoreView, subnet: IPv4Network | IPv6Network) -> None:
-    """Raise INVALID when another network or a node has addresses of the subnet."""
-    for network in view.networks.all():
-        for other in filter(None, (network.subnet, network.subnet_ipv6)):
-            if overlap(str(subnet), other):
-                raise _refused(f"subnet {subnet} has addresses of network {network.name}, which has {other}")
-    for address, node in _node_addresses(view).items():
-        if address in subnet:
-            raise _refused(f"subnet {subnet} has the address of node {node}, {address}, which would become unreachable")
+    return _chosen(view, request.subnet_ipv6, networks_ipv6.subnet_problem(request.subnet_ipv6))
 
 
 def _refused(text: str) -> SwarmError:
@@ -204,7 +193,7 @@ def _node_addresses(view: StoreView) -> dict[IPv4Address | IPv6Address, str]:
     return found
 
 
-def _warnings(view: StoreView, network: Network) -> Iterator[str]:
+def _warnings(network: Network) -> Iterator[str]:
     """What a chosen subnet may lack."""
     subnet = network.subnet
     if overlap(subnet, ENGINE_SUBNET):
@@ -289,12 +278,7 @@ def network_views(view: StoreView) -> tuple[NetworkView, ...]:
         users = tuple([service.spec.name for service in _users(view, network)])
         return NetworkView(network, users, ENCRYPTED if network.is_encrypted else everywhere)
 
-    return tuple(
-        [
-            shown(network.id, partial(one, network), lambda why, network=network: NetworkView(network, (), why))  # type: ignore[misc]
-            for network in view.networks.all()
-        ]
-    )
+    return tuple([shown(it.id, partial(one, it), partial(NetworkView, it, ())) for it in view.networks.all()])
 
 
 def _encryption(view: StoreView) -> str:

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from swarm.actors.context import ManagerContext
 from swarm.actors.control import node_requests, views
 from swarm.actors.control.lookup import find_node
 from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorsActor, Read
 from swarm.actors.control.streams.progress import follow_drain
-from swarm.actors.raft.messages import CheckDemotion, GetRaftStatus, RaftStatusView
+from swarm.actors.raft.messages import CheckDemotion, RaftStatusView
 from swarm.model.changes import Group, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
@@ -32,25 +31,19 @@ def node_views(view: StoreView, raft: RaftStatusView) -> tuple[api.NodeView, ...
 class NodesApi(OperatorsActor):
     """Lists, changes and removes nodes."""
 
-    def __init__(self, manager: ManagerContext) -> None:
-        super().__init__(manager)
-        self._membership = manager.membership
-
     def _read_nodes(self, turn: Turn[R], stale: bool, answer: Callable[[StoreView, RaftStatusView], R]) -> None:
         async def read() -> R:
             view = self._local() if stale else await self._barrier()
-            return answer(view, await self._raft.ask(GetRaftStatus(), timeout_s=READ_TIMEOUT_S))
+            return answer(view, await self._raft_status())
 
         self.answer_in_job(turn, read)
 
     @on(api.ListNodes)
     def list_nodes(self, request: api.ListNodes, turn: Turn[tuple[api.NodeView, ...]]) -> None:
-        """List all nodes."""
         self._read_nodes(turn, request.stale, node_views)
 
     @on(api.GetNode)
     def get_node(self, request: api.GetNode, turn: Turn[api.NodeView]) -> None:
-        """Get one node."""
         self._read_nodes(
             turn, request.stale, lambda view, raft: views.node_view(view, find_node(view, request.who), raft)
         )
@@ -78,7 +71,7 @@ class NodesApi(OperatorsActor):
 
         async def decide(view: StoreView) -> tuple[Group, Node]:
             node = find_node(view, request.who)
-            status = await self._raft.ask(GetRaftStatus(), timeout_s=READ_TIMEOUT_S)
+            status = await self._raft_status()
             member = any(one.node_id == node.id for one in status.members)
             node, group = node_requests.remove_node(view, request.who, request.force, self._clock.now(), member=member)
             if member:
@@ -111,12 +104,11 @@ class NodesApi(OperatorsActor):
         """Raise PRECONDITION, with the numbers, if the other managers would lose their quorum. A node that is not a
         member may go."""
         try:
-            await self._membership.ask(CheckDemotion(id), timeout_s=READ_TIMEOUT_S)
+            await self._manager.membership.ask(CheckDemotion(id), timeout_s=READ_TIMEOUT_S)
         except SwarmError as error:
             if error.code is not ErrorCode.NOT_FOUND:
                 raise
 
     @on(api.WatchDrain)
     def watch_drain(self, request: api.WatchDrain, turn: StreamTurn[DrainProgress]) -> None:
-        """Stream the progress of a drain."""
         self._tell_in_job(turn, follow_drain, self._store, request.id, self._clock, turn.sink)

@@ -11,6 +11,7 @@ from attrs import evolve
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.lookup import the_cluster
+from swarm.actors.control.permissions import with_article
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, OperatorsActor, Read
 from swarm.actors.store.messages import ProposeChanges
 from swarm.ca.certificates import SERIAL_RANDOM_BYTES, CertificateError, validity_of
@@ -61,8 +62,6 @@ class PeopleApi(OperatorsActor):
 
     def __init__(self, manager: ManagerContext, ask: Ask) -> None:
         super().__init__(manager)
-        self._entropy = manager.entropy
-        self._advertised = manager.advertised
         self._ask = ask
 
     # --- for admins ------------------------------------------------------------------------------------------------
@@ -78,16 +77,15 @@ class PeopleApi(OperatorsActor):
                 person = evolve(person, since=now)
             if request.invites:
                 check_expiry(request.expires_s)
-                person, token = invited(cluster, person, now + request.expires_s, self._entropy)
-            others = [other for other in cluster.people if other.name != person.name]
-            group = (Update(evolve(cluster, people=(*others, person))),)
-            return group, lambda after: Invitation(view_of(person, now), token, self._advertised())
+                person, token = invited(cluster, person, now + request.expires_s, self._manager.entropy)
+            return _storing(cluster, person), lambda after: Invitation(
+                view_of(person, now), token, self._manager.advertised()
+            )
 
         self._write(turn, decide)
 
     @on(ListPeople)
     def list(self, request: ListPeople, turn: Turn[tuple[PersonView, ...]]) -> None:
-        """List everybody."""
 
         def answer(view: StoreView) -> tuple[PersonView, ...]:
             now = self._clock.now()
@@ -97,7 +95,6 @@ class PeopleApi(OperatorsActor):
 
     @on(RemovePeople)
     def remove(self, request: RemovePeople, turn: Turn[tuple[PersonView, ...]]) -> None:
-        """Remove people, and answer with them."""
 
         def decide(view: StoreView) -> tuple[Group, Read[tuple[PersonView, ...]]]:
             cluster = the_cluster(view)
@@ -128,9 +125,7 @@ class PeopleApi(OperatorsActor):
             # An external CA may date it before the moment from which on this person's certificates count.
             since = min(person.since, Instant(validity_of(answer.pem).not_before))
             after = evolve(person, token="", token_until=Instant(0.0), since=since)
-            others = [other for other in cluster.people if other.name != person.name]
-            group: Group = (Update(evolve(cluster, people=(*others, after))),)
-            (refusal,) = await self._store.ask(ProposeChanges((group,)), timeout_s=COMMIT_TIMEOUT_S)
+            (refusal,) = await self._store.ask(ProposeChanges((_storing(cluster, after),)), timeout_s=COMMIT_TIMEOUT_S)
             if refusal is None:  # so one token lets in one machine, whoever asks at the same time
                 return answer
         raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster changes too fast to record this login; try again")
@@ -149,7 +144,7 @@ class PeopleApi(OperatorsActor):
     async def _certificate(self, cluster: Cluster, csr_pem: bytes, person: Person) -> PersonCertificate:
         settings = evolve(cluster.settings, certificate_expiry_s=CERTIFICATE_S)
         brief = evolve(cluster, settings=settings, certificates_since={person.name: person.since})
-        serial, now = self._entropy.bytes(SERIAL_RANDOM_BYTES), self._clock.now()
+        serial, now = self._manager.entropy.bytes(SERIAL_RANDOM_BYTES), self._clock.now()
         try:
             pem = await issue(brief, csr_pem, NodeId(person.name), PeerRole.PERSON, now, serial, self._ask)
         except CertificateError as error:
@@ -187,7 +182,7 @@ def written(people: Sequence[Person], request: WritePerson, now: Instant, author
         hint = {"hint": "add --stack NAME, once for each; --role admin may change everything"}
         raise SwarmError(ErrorCode.INVALID, f"{person.name} could deploy nothing: a deployer needs a stack", hint)
     if person.access is not Access.DEPLOYER and (person.stacks or person.has_power):
-        text = f"--stack and --allow-power are for deployers; {person.name} is {_article(person.access)}"
+        text = f"--stack and --allow-power are for deployers; {person.name} is {with_article(person.access)}"
         raise SwarmError(ErrorCode.INVALID, text, {"hint": 'to take them away: --stack "" --no-allow-power'})
     return person
 
@@ -239,5 +234,6 @@ def view_of(person: Person, now: Instant) -> PersonView:
     )
 
 
-def _article(access: Access) -> str:
-    return f"an {access.name.lower()}" if access is Access.ADMIN else f"a {access.name.lower()}"
+def _storing(cluster: Cluster, person: Person) -> Group:
+    others = [other for other in cluster.people if other.name != person.name]
+    return (Update(evolve(cluster, people=(*others, person))),)

@@ -84,13 +84,13 @@ def _made_volume(view: StoreView, person: Person, message: driver_volumes.Create
     for name in filter(None, (message.spec.name, message.spec.group, *message.spec.secrets.values())):
         require_own(person, name)
     if message.spec.handle:
-        _require_power(person, "--handle", "the volume may belong to others")
+        _require_power(person, "use --handle: the volume may belong to others")
 
 
-def _require_power(person: Person, what: str, why: str) -> None:
+def _require_power(person: Person, to: str) -> None:
     if person.access is not Access.ADMIN and not person.has_power:
         hint = f"an admin allows it: swarm user update {person.name} --allow-power"
-        raise SwarmError(ErrorCode.DENIED, f"{person.name} may not use {what}: {why}", {"hint": hint})
+        raise SwarmError(ErrorCode.DENIED, f"{person.name} may not {to}", {"hint": hint})
 
 
 def require_own(person: Person, name: str) -> None:
@@ -139,7 +139,7 @@ def _check_spec(view: StoreView, person: Person, spec: ServiceSpec, former: Serv
             require_own(person, name)
     runs_other = former is None or former.task != spec.task or not _sources(spec) <= _sources(former)
     if runs_other and (found := powers(spec)):
-        _require_power(person, found[0], "it gives power over the whole node")
+        _require_power(person, f"use {found[0]}: it gives power over the whole node")
 
 
 def _sources(spec: ServiceSpec) -> set[tuple[Measure, str]]:
@@ -172,7 +172,7 @@ def _written_file(view: StoreView, person: Person, message: secrets.CreateFile |
     require_own(person, message.name)
     former = view.files.newest(message.kind, message.name)
     if message.driver or (former is not None and former.driver):
-        _require_power(person, "a secret driver", "it may give away what belongs to others")
+        _require_power(person, "use a secret driver: it may give away what belongs to others")
 
 
 def _seen_secret(view: StoreView, person: Person, message: secrets.InspectFile) -> None:
@@ -192,15 +192,10 @@ def _program(view: StoreView, person: Person, message: programs.RunProgram) -> N
     require_own(person, service.spec.name)
     running = {task.revision: task for task in view.tasks_of_service(service.id) if not task.status.state.is_terminal}
     specs = [view.spec_of(task) or service.spec for task in running.values()]
-    if isinstance(message.wanted, Program) and message.wanted.privileged and not person.has_power:
-        text = f"{person.name} may not run privileged programs: they have power over the whole node"
-        hint = f"an admin allows it: swarm user update {person.name} --allow-power"
-        raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
-    has_power = isinstance(message.wanted, programs.EngineConnection) or any(map(powers, specs))
-    if has_power and not person.has_power:
-        text = f"{person.name} may not run programs in {service.spec.name}, whose tasks have power over their node"
-        hint = f"an admin allows it: swarm user update {person.name} --allow-power"
-        raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
+    if isinstance(message.wanted, Program) and message.wanted.privileged:
+        _require_power(person, "run privileged programs: they have power over the whole node")
+    if isinstance(message.wanted, programs.EngineConnection) or any(map(powers, specs)):
+        _require_power(person, f"run programs in {service.spec.name}, whose tasks have power over their node")
 
 
 # --- the table ---------------------------------------------------------------------------------------------------------
@@ -273,10 +268,14 @@ def permit(view: StoreView, person: Person, message: Any) -> None:
 def require(person: Person, access: Access, what: str = "this") -> None:
     """Raise DENIED unless the person's role includes this one."""
     if person.access < access:
-        needed = access.name.lower()
-        text = f"{person.name} is a {person.access.name.lower()}, and {what} takes {'an' if needed[0] == 'a' else 'a'} {needed}"
-        hint = f"an admin changes it: swarm user update {person.name} --role {needed}"
+        text = f"{person.name} is {with_article(person.access)}, and {what} takes {with_article(access)}"
+        hint = f"an admin changes it: swarm user update {person.name} --role {access.name.lower()}"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
+
+
+def with_article(access: Access) -> str:
+    """`an admin`, `a viewer`."""
+    return f"{'an' if access is Access.ADMIN else 'a'} {access.name.lower()}"
 
 
 def person_of(view: StoreView, peer: Peer) -> Person:
@@ -308,14 +307,10 @@ def veil(person: Person, message: Any, answer: Any) -> Any:
     if person.access is Access.ADMIN:
         return answer
     if isinstance(message, secrets.ListFiles) and message.kind is FileKind.SECRET:
-        return _kept(answer, lambda file: owns(person, file.name))
+        return tuple([file for file in answer if owns(person, file.name)])
     if isinstance(message, names.GetNames) and message.what == "secret":
-        return _kept(answer, lambda name: owns(person, name))
+        return tuple([name for name in answer if owns(person, name)])
     return _veiled(person, answer)
-
-
-def _kept(answer: Any, is_seen: Callable[[Any], bool]) -> Any:
-    return tuple([item for item in answer if is_seen(item)])
 
 
 def _veiled(person: Person, answer: Any) -> Any:

@@ -6,7 +6,8 @@ commit never delays a read. A bug in one request is reported to its caller only 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
@@ -23,7 +24,7 @@ from swarm.model.people import MARK
 from swarm.model.store.view import StoreView
 from swarm.runtime.actor import Actor
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
-from swarm.runtime.ref import Caller
+from swarm.runtime.ref import Caller, Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.local import LOCAL_SOCKET_OF
 
@@ -36,8 +37,8 @@ NOT_COMMITTED = (
     "manager shows why"
 )
 ALONE = "the only manager cannot write to its disk"
-DISK_LOOK_S = 0.5
-"""Seconds between looks at the disk of a manager that is alone, while it has not committed a change."""
+DISK_CHECK_S = 0.5
+"""Seconds between checks of the disk of a manager that is alone, while it has not committed a change."""
 WRITE_TRIES = 32
 """When several requests change one object at once, only one succeeds at a time. This many machines may be removed at
 once."""
@@ -53,6 +54,7 @@ class OperatorsActor(Actor):
     """Base of the actors that answer operators. It changes the store, and reaches other actors, only by messages."""
 
     def __init__(self, manager: ManagerContext) -> None:
+        self._manager = manager
         self._store = manager.store
         self._raft = manager.raft
         self._local = manager.view
@@ -81,6 +83,19 @@ class OperatorsActor(Actor):
             return answer(self._local())
 
         self.answer_in_job(turn, write)
+
+    def _write_then_read(self, turn: Turn[R], decide: Callable[[StoreView], Group], answer: Read[R]) -> None:
+        """A write whose answer needs nothing of the decision."""
+        self._write(turn, lambda view: (decide(view), answer))
+
+    def _write_and_return(self, turn: Turn[R], decide: Callable[[StoreView], tuple[R, Group]]) -> None:
+        """A write whose answer comes with the decision, such as what is removed."""
+
+        def decided(view: StoreView) -> tuple[Group, Read[R]]:
+            answer, group = decide(view)
+            return group, lambda after: answer
+
+        self._write(turn, decided)
 
     async def _commit_newest(self, decide: Callable[[StoreView], Awaitable[tuple[Group, T]]], author: NodeId) -> T:
         """Commit what `decide` makes from the newest view, for an operator of the node `author`.
@@ -131,7 +146,7 @@ class OperatorsActor(Actor):
             nursery.start_soon(answer)
             problem = ""
             while not problem:
-                await trio.sleep(DISK_LOOK_S)
+                await trio.sleep(DISK_CHECK_S)
                 problem = (await self._raft_status()).problem
             outcome.append(SwarmError(ErrorCode.UNAVAILABLE, f"{ALONE}: {problem}; {UNKNOWN}"))
             nursery.cancel_scope.cancel()
@@ -184,7 +199,6 @@ class OperatorsActor(Actor):
                 await self._idle.wait()
 
     def _author(self, turn: Turn[R]) -> NodeId:
-        """See `author_of`."""
         return author_of(turn.caller, self._me)
 
 
@@ -196,3 +210,18 @@ def author_of(caller: Caller, me: NodeId) -> NodeId:
     node = NodeId(caller.node_id) or me
     _, _, person = caller.address.partition(LOCAL_SOCKET_OF)
     return NodeId(f"{person}{MARK}{node}") if person else node
+
+
+@contextmanager
+def ending(sink: Sink[T]) -> Iterator[None]:
+    """End the stream as the block ends: complete, or with its `SwarmError`. A reader that has left is no error."""
+    try:
+        yield
+    except SwarmError as error:
+        sink.fail(error)
+    except trio.BrokenResourceError:
+        pass
+    except trio.EndOfChannel:  # of a watch of the store
+        sink.fail(SwarmError(ErrorCode.UNAVAILABLE, "the leader changed"))
+    else:
+        sink.close()

@@ -1,4 +1,4 @@
-"""Decides what requests about volumes change and show. Pure."""
+"""Decides what requests about volumes and their copies change and show. Pure."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from swarm.actors.control.driver_volumes import driver_volume_view, removal
 from swarm.actors.control.in_use import possible_users
 from swarm.actors.control.lookup import find_node
 from swarm.model.changes import Create, Delete, Group, Kind, Update
+from swarm.model.copies import COPIES_MAX, EVERY_S_MIN, CopyRule, OnLoss
 from swarm.model.ids import Instant
 from swarm.model.mounts import volume_names
 from swarm.model.objects import Home, Node, Revision, Volume
@@ -21,13 +22,13 @@ from swarm.model.store.view import StoreView
 from swarm.plan.copies.copies import trouble
 from swarm.plan.copies.loss import started_from_copy
 from swarm.plan.moves.moves import begun, can_move, is_lost, together
+from swarm.plan.volumes.groups import services_with
 from swarm.plan.volumes.homes import node_of, users_of
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.volumes import VolumeView
+from swarm.wire.messages.volumes import SetCopies, VolumeView
 
 
 def volume_views(view: StoreView) -> tuple[VolumeView, ...]:
-    """All volumes."""
     of_drivers = [driver_volume_view(view, volume) for volume in view.volumes.of_drivers.all()]
     return (*[volume_view(view, volume) for volume in view.volumes.all()], *of_drivers)
 
@@ -35,7 +36,12 @@ def volume_views(view: StoreView) -> tuple[VolumeView, ...]:
 def named_view(view: StoreView, name: str) -> VolumeView:
     """The volume of this name, or NOT_FOUND. That of a driver comes first."""
     made = view.volumes.of_drivers.named(name)
-    return volume_view(view, find_volume(view, name)) if made is None else driver_volume_view(view, made)
+    return local_view(view, name) if made is None else driver_volume_view(view, made)
+
+
+def local_view(view: StoreView, name: str) -> VolumeView:
+    """The same among the volumes that no driver has made."""
+    return volume_view(view, find_volume(view, name))
 
 
 def volume_view(view: StoreView, volume: Volume) -> VolumeView:
@@ -147,3 +153,46 @@ def _users(view: StoreView, name: str) -> list[Revision]:
 def _has(view: StoreView, revision: Revision, name: str) -> bool:
     slots = view.slots_of_service(revision.service_id)
     return any(name in volume_names(revision.spec, revision.service_id, slot) for slot in slots)
+
+
+# --- copies ----------------------------------------------------------------------------------------------------------
+def set_copies(view: StoreView, wanted: SetCopies, now: Instant) -> Group:
+    """Say how a volume is copied to other nodes."""
+    problem = volume_name_problem(wanted.name)
+    if problem:
+        raise SwarmError(ErrorCode.INVALID, problem)
+    volume = view.volumes.named(wanted.name)
+    if volume is None and not wanted.may_create:
+        find_volume(view, wanted.name)  # says what helps
+    rule = _rule(CopyRule() if volume is None else volume.copies.rule, wanted)
+    if rule.on_loss is OnLoss.COPY:
+        _need_leases(view, wanted.name)
+    if volume is None:
+        made = Volume(wanted.name, created_at=now)
+        return (Create(evolve(made, copies=evolve(made.copies, rule=rule))),)
+    return () if rule == volume.copies.rule else (Update(evolve(volume, copies=evolve(volume.copies, rule=rule))),)
+
+
+def _rule(before: CopyRule, wanted: SetCopies) -> CopyRule:
+    count = before.count if wanted.count is None else wanted.count
+    every_s = before.every_s if wanted.every_s is None else wanted.every_s
+    on_loss = before.on_loss if wanted.on_loss is None else wanted.on_loss
+    if not 0 <= count <= COPIES_MAX:
+        raise SwarmError(ErrorCode.INVALID, f"a volume has 0 to {COPIES_MAX} copies, not {count}")
+    if not every_s >= EVERY_S_MIN:
+        text = f"a copy every {every_s:g} s is too often, since each pauses the service; {EVERY_S_MIN:g} s is the least"
+        raise SwarmError(ErrorCode.INVALID, text)
+    if count == 0 and (wanted.every_s is not None or wanted.on_loss is OnLoss.COPY):
+        text = f"volume {wanted.name} has no copies that this could be for"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "add --copies 1"})
+    return CopyRule(count, every_s, on_loss) if count else CopyRule()
+
+
+def _need_leases(view: StoreView, name: str) -> None:
+    """A task may only start elsewhere by itself if the one on the silent node has surely ended."""
+    for service in services_with(view, name):
+        if not service.spec.at_most_one:
+            who = service.spec.name
+            text = f"service {who} would run on while its node is cut off, and twice once it starts from the copy"
+            hint = f"swarm svc update {who} --at-most-one, which has a cut-off node stop it"
+            raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})

@@ -7,9 +7,8 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.copy_requests import set_copies
 from swarm.actors.control.node_requests import remove_node
-from swarm.actors.control.volume_requests import volume_views
+from swarm.actors.control.volume_requests import set_copies, volume_views
 from swarm.actors.volumes.moves import tasks_by_node
 from swarm.model.changes import Update
 from swarm.model.copies import Copies, CopyRound, CopyRule, LostData, OnLoss, Recovery

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from swarm.actors.context import ManagerContext
 from swarm.actors.control import lookup, views
 from swarm.actors.control.cluster import settings
-from swarm.actors.control.requests import OperatorsActor, Read
+from swarm.actors.control.requests import OperatorsActor
 from swarm.actors.control.streams.backup import send_backup
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token
 from swarm.model.changes import Group
@@ -21,25 +20,16 @@ from swarm.wire.messages import locks as locks_api
 class ClusterApi(OperatorsActor):
     """Shows and changes the settings, the permanent join tokens and the unlock key, and takes backups."""
 
-    def __init__(self, manager: ManagerContext) -> None:
-        super().__init__(manager)
-        self._entropy = manager.entropy
-        self._advertised = manager.advertised
-
     @on(api.GetCluster)
     def get_cluster(self, request: api.GetCluster, turn: Turn[Cluster]) -> None:
-        """Get the cluster without its secrets."""
-        self._read(turn, request.stale, lambda view: views.public_cluster(lookup.the_cluster(view)))
+        self._read(turn, request.stale, _public)
 
     @on(api.UpdateClusterSettings)
     def update_cluster(self, request: api.UpdateClusterSettings, turn: Turn[Cluster]) -> None:
-        """Replace the cluster's settings."""
-
-        def decide(view: StoreView) -> tuple[Group, Read[Cluster]]:
-            group = settings.update_settings(view, request.version, request.settings, self._entropy)
-            return group, lambda after: views.public_cluster(lookup.the_cluster(after))
-
-        self._write(turn, decide)
+        entropy = self._manager.entropy
+        self._write_then_read(
+            turn, lambda view: settings.update_settings(view, request.version, request.settings, entropy), _public
+        )
 
     @on(locks_api.GetUnlockKey)
     def get_unlock_key(self, request: locks_api.GetUnlockKey, turn: Turn[locks_api.UnlockKeyView]) -> None:
@@ -48,11 +38,11 @@ class ClusterApi(OperatorsActor):
         def show(view: StoreView) -> locks_api.UnlockKeyView:
             return settings.show_unlock_key(lookup.the_cluster(view))
 
-        def decide(view: StoreView) -> tuple[Group, Read[locks_api.UnlockKeyView]]:
-            return settings.rotate_unlock_key(lookup.the_cluster(view), self._entropy), show
+        def decide(view: StoreView) -> Group:
+            return settings.rotate_unlock_key(lookup.the_cluster(view), self._manager.entropy)
 
         if request.rotate:
-            self._write(turn, decide)
+            self._write_then_read(turn, decide, show)
         else:
             self._read(turn, request.stale, show)
 
@@ -68,13 +58,19 @@ class ClusterApi(OperatorsActor):
         def show(view: StoreView) -> api.TokenView:
             tokens = lookup.the_cluster(view).tokens
             token = tokens.manager if request.role is Role.MANAGER else tokens.worker
-            return api.TokenView(token, self._advertised())
+            return api.TokenView(token, self._manager.advertised())
 
-        def decide(view: StoreView) -> tuple[Group, Read[api.TokenView]]:
-            fresh = new_token(lookup.the_cluster(view).root_certificate, self._entropy.bytes(SECRET_RANDOM_BYTES))
-            return settings.rotate_token(view, request.role, fresh), show
+        def decide(view: StoreView) -> Group:
+            fresh = new_token(
+                lookup.the_cluster(view).root_certificate, self._manager.entropy.bytes(SECRET_RANDOM_BYTES)
+            )
+            return settings.rotate_token(view, request.role, fresh)
 
         if request.rotate:
-            self._write(turn, decide)
+            self._write_then_read(turn, decide, show)
         else:
             self._read(turn, False, show)
+
+
+def _public(view: StoreView) -> Cluster:
+    return views.public_cluster(lookup.the_cluster(view))

@@ -18,7 +18,6 @@ from swarm.ca.cfssl import cross_request, read_cross
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.model.changes import Group, Kind
-from swarm.model.events import Event
 from swarm.model.objects import Cluster
 from swarm.model.store.view import StoreView
 from swarm.ports.clock import Clock
@@ -35,8 +34,6 @@ class RootsApi(OperatorsActor):
     def __init__(self, manager: ManagerContext, ask: Ask) -> None:
         super().__init__(manager)
         self._ask = ask
-        self._entropy = manager.entropy
-        self._node = manager.node
 
     @on(api.GetRoot)
     def get(self, request: api.GetRoot, turn: Turn[api.RootView]) -> None:
@@ -49,7 +46,7 @@ class RootsApi(OperatorsActor):
 
         async def decide(view: StoreView) -> tuple[Group, None]:
             now = self._clock.now()
-            wanted, cluster = roots.wanted_root(view, request, now, self._entropy), the_cluster(view)
+            wanted, cluster = roots.wanted_root(view, request, now, self._manager.entropy), the_cluster(view)
             trials = await self._try(cluster, wanted, request.signers)
             if roots.is_present(cluster, wanted):
                 cross, group = b"", roots.keep_root(cluster, wanted, request.signers)
@@ -57,10 +54,10 @@ class RootsApi(OperatorsActor):
                 if cluster.signers:
                     cross = await self._sign_outside(cluster, wanted)
                 else:
-                    cross = roots.sign_new_root(cluster, wanted, self._entropy)
-                group = roots.replace_root(cluster, wanted, cross, request, now, self._entropy)
+                    cross = roots.sign_new_root(cluster, wanted, self._manager.entropy)
+                group = roots.replace_root(cluster, wanted, cross, request, now, self._manager.entropy)
             for trial in trials:
-                roots.check_trial(self._node.credentials, trial, cross, cluster.root_certificate)
+                roots.check_trial(self._manager.node.credentials, trial, cross, cluster.root_certificate)
             return group, None
 
         async def write() -> api.RootView:
@@ -72,7 +69,7 @@ class RootsApi(OperatorsActor):
     async def _try(self, cluster: Cluster, wanted: roots.NewRoot, signers: tuple[str, ...]) -> list[Credentials]:
         """Test certificates of the wanted root, one from each external CA or from the managers' key. So a mistake shows
         before nodes depend on it."""
-        entropy, now = self._entropy, self._clock.now()
+        entropy, now = self._manager.entropy, self._clock.now()
         after = evolve(cluster, root_certificate=wanted.certificate, root_key=wanted.key, rotation=None)
         made = []
         ways: list[tuple[str, ...]] = [(url,) for url in signers]
@@ -100,11 +97,8 @@ class RootsApi(OperatorsActor):
 async def follow_root(store: Ref, clock: Clock, sink: Sink[api.RootView]) -> None:
     """Send the root and the progress of its replacement whenever they change, until it is complete."""
 
-    def touches(event: Event) -> bool:
-        return True
-
-    async def look(view: StoreView) -> api.RootView:
+    async def describe(view: StoreView) -> api.RootView:
         return roots.root_view(view)
 
     watched = WatchStore(frozenset({Kind.CLUSTER, Kind.NODE}))
-    await follow(store, clock, sink, touches, look, last=lambda root: root.rotation is None, watched=watched)
+    await follow(store, clock, sink, lambda event: True, describe, lambda root: root.rotation is None, watched)

@@ -65,7 +65,12 @@ def with_lock(view: StoreView, cluster: Cluster, entropy: Entropy) -> Cluster:
 
 def rotate_unlock_key(cluster: Cluster, entropy: Entropy) -> Group:
     """The group that replaces the unlock key. PRECONDITION when managers are not locked."""
-    _check_locked(cluster)
+    if not cluster.lock.key:
+        raise SwarmError(
+            ErrorCode.PRECONDITION,
+            "managers are not locked, so there is no unlock key",
+            {"hint": "swarm cluster update --autolock locks them"},
+        )
     lock = ManagerLock(cluster.lock.generation + 1, entropy.bytes(UNLOCK_KEY_BYTES))
     return (Update(evolve(cluster, lock=lock)),)
 
@@ -73,12 +78,3 @@ def rotate_unlock_key(cluster: Cluster, entropy: Entropy) -> Group:
 def show_unlock_key(cluster: Cluster) -> UnlockKeyView:
     """The present key; empty if managers are not locked."""
     return UnlockKeyView(unlock_key_text(cluster.lock.key) if cluster.lock.key else "")
-
-
-def _check_locked(cluster: Cluster) -> None:
-    if not cluster.lock.key:
-        raise SwarmError(
-            ErrorCode.PRECONDITION,
-            "managers are not locked, so there is no unlock key",
-            {"hint": "swarm cluster update --autolock locks them"},
-        )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.context import ManagerContext
 from swarm.actors.control.lookup import the_cluster
 from swarm.actors.control.requests import OperatorsActor, Read
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token, parse_token, secret_digest
@@ -83,18 +82,12 @@ def _shown(token: LimitedToken) -> LimitedTokenView:
 class TokensApi(OperatorsActor):
     """Serves `swarm/wire/messages/tokens.py`."""
 
-    def __init__(self, manager: ManagerContext) -> None:
-        super().__init__(manager)
-        self._entropy = manager.entropy
-        self._advertised = manager.advertised
-
     @on(CreateToken)
     def create(self, request: CreateToken, turn: Turn[CreatedToken]) -> None:
-        """Make a token."""
 
         def decide(view: StoreView) -> tuple[Group, Read[CreatedToken]]:
-            group, limits, text = create_token(view, request, self._clock.now(), self._entropy)
-            return group, lambda after: CreatedToken(text, self._advertised(), limits)
+            group, limits, text = create_token(view, request, self._clock.now(), self._manager.entropy)
+            return group, lambda after: CreatedToken(text, self._manager.advertised(), limits)
 
         self._write(turn, decide)
 

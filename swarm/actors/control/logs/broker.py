@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import TypeAlias
 
@@ -18,6 +18,7 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.control.lookup import find_service, find_task
+from swarm.actors.control.requests import READ_TIMEOUT_S
 from swarm.actors.control.slices import in_slices
 from swarm.actors.control.views import task_view
 from swarm.actors.store.messages import ReadBarrier, WatchStore
@@ -39,7 +40,6 @@ from swarm.runtime.turn import StreamTurn
 from swarm.wire.messages.control import FollowLogs, LogItem
 from swarm.wire.messages.node import ReadLogs, RelayLogs, TaskLogLine
 
-READ_TIMEOUT_S = 20.0
 LINES_WINDOW = 256
 """Lines that a node may send ahead of the subscriber."""
 WATCHED = WatchStore(frozenset({Kind.SERVICE, Kind.TASK}))
@@ -169,12 +169,12 @@ class LogBroker(Actor):
     ) -> None:
         names: dict[NodeId, dict[TaskId, str]] = {}
         where: dict[NodeId, str] = {}
-        for looked_at, task in enumerate(tasks, 1):
+        for number, task in enumerate(tasks, 1):
             if target.is_new(view, task):
                 target.asked.add(task.id)
-                names.setdefault(task.node_id, {})[task.id] = _task_name(view, task)
+                names.setdefault(task.node_id, {})[task.id] = f"{task_view(view, task).name}.{task.id[:8]}"
                 where[task.node_id] = node_name(view, task.node_id)
-            if looked_at % SLICE == 0:
+            if number % SLICE == 0:
                 await trio.lowlevel.checkpoint()
         order = TimeOrder(len(names), PATIENCE_S)
         if names and request.follow:
@@ -316,10 +316,8 @@ def _unsent(line: TaskLogLine, before: _Sent) -> TaskLogLine | None:
 
 async def _send(sink: Sink[LogItem], item: LogItem) -> None:
     """Pass one item on. A subscriber that has left is not an error, since its job is being cancelled."""
-    try:
+    with suppress(trio.BrokenResourceError):
         await sink.send(item)
-    except trio.BrokenResourceError:
-        pass
 
 
 def _target_of(view: StoreView, request: FollowLogs) -> _Target:
@@ -340,11 +338,6 @@ def _target_of(view: StoreView, request: FollowLogs) -> _Target:
         if not_a_task.code is not ErrorCode.NOT_FOUND:
             raise
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no service or task {who!r}", not_a_task.details) from None
-
-
-def _task_name(view: StoreView, task: Task) -> str:
-    named = task_view(view, task)
-    return f"{named.name}.{task.id[:8]}"
 
 
 def _listed(names: dict[TaskId, str]) -> str:

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import trio
-
 from swarm.actors.control.logs.broker import LINES_WINDOW
+from swarm.actors.control.requests import ending
 from swarm.model.ids import NodeId
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -37,13 +36,7 @@ class LogRelay(Actor):
 
 
 async def _pass_on(agent: Ref, request: ReadLogs, sink: Sink[TaskLogLine]) -> None:
-    try:
+    with ending(sink):
         async with agent.stream(request, window=LINES_WINDOW) as lines:
             async for line in lines:
                 await sink.send(line)
-    except SwarmError as error:
-        sink.fail(error)
-    except trio.BrokenResourceError:
-        pass  # the reader has left, and this job is being cancelled
-    else:
-        sink.close()

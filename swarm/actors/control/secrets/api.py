@@ -19,13 +19,11 @@ class FilesApi(OperatorsActor):
 
     @on(api.CreateFile)
     def create(self, request: api.CreateFile, turn: Turn[api.FileView]) -> None:
-        """Create a secret or config."""
-
-        def decide(view: StoreView) -> tuple[Group, Read[api.FileView]]:
-            group = secret_requests.create_file(view, request, self._clock.now())
-            return group, lambda after: secret_requests.file_view(after, request.kind, request.name)
-
-        self._write(turn, decide)
+        self._write_then_read(
+            turn,
+            lambda view: secret_requests.create_file(view, request, self._clock.now()),
+            lambda after: secret_requests.file_view(after, request.kind, request.name),
+        )
 
     @on(api.UpdateFile)
     def update(self, request: api.UpdateFile, turn: Turn[api.FileWritten]) -> None:
@@ -56,7 +54,6 @@ class FilesApi(OperatorsActor):
 
     @on(api.ListFiles)
     def list_files(self, request: api.ListFiles, turn: Turn[tuple[api.FileView, ...]]) -> None:
-        """List all files of a kind."""
         self._read(turn, request.stale, lambda view: secret_requests.file_views(view, request.kind))
 
     @on(api.InspectFile)
@@ -66,5 +63,4 @@ class FilesApi(OperatorsActor):
 
     @on(api.ReadConfig)
     def read_config(self, request: api.ReadConfig, turn: Turn[api.ConfigContent]) -> None:
-        """Get the content of a config."""
         self._read(turn, False, lambda view: secret_requests.config_content(view, request.name, request.number))

@@ -46,7 +46,7 @@ def with_ports(view: StoreView, spec: ServiceSpec, id: ServiceId | None = None) 
     if not spec.ports:
         return spec
     ports = list(spec.ports)
-    taken = {(port.protocol.value, port.published) for port in ports} | set(node_ports(spec))
+    taken = {_key(port) for port in ports} | set(node_ports(spec))
     for at, port in enumerate(ports):
         if port.mode is PublishMode.INGRESS and not port.published:
             number = _free(view, port, taken)
@@ -62,7 +62,7 @@ def with_ports(view: StoreView, spec: ServiceSpec, id: ServiceId | None = None) 
 
 def unserved(view: StoreView, spec: ServiceSpec) -> tuple[str, ...]:
     """The nodes that do not answer at the service's published ports, each with the reason."""
-    ports = {_words((port.protocol.value, port.published)) for port in mesh_ports(spec)}
+    ports = {_words(_key(port)) for port in mesh_ports(spec)}
     found = [
         f"{node.description.hostname} does not answer at port {port}: {why}"
         for node in (view.nodes() if ports else ())
@@ -117,7 +117,7 @@ def _conflicts(view: StoreView, id: ServiceId | None, spec: ServiceSpec) -> Iter
         if holder not in (None, id):
             yield f"port {_words(key)} is published on every node by service {_name(view, holder)}"
     for port in mesh_ports(spec):
-        key = (port.protocol.value, port.published)
+        key = _key(port)
         holder = view.published.holder(key) or _may_return(view, id, key)
         if holder not in (None, id):
             yield f"port {_words(key)} is published on every node by service {_name(view, holder)}"
@@ -136,7 +136,7 @@ def _may_return(view: StoreView, id: ServiceId | None, key: HostPort) -> Service
         service = None if service_id == id else view.service(service_id)
         if service is not None and service.previous is not None and service.may_start(service.previous):
             revision = view.revision(service.id, service.previous)
-            if revision is not None and key in [(p.protocol.value, p.published) for p in mesh_ports(revision.spec)]:
+            if revision is not None and key in map(_key, mesh_ports(revision.spec)):
                 return service.id
     return None
 
@@ -156,8 +156,13 @@ def _ports_between_nodes(view: StoreView) -> set[int]:
     }
 
 
+def _key(port: Port) -> HostPort:
+    return port.protocol.value, port.published
+
+
 def _words(key: HostPort) -> str:
-    return f"{key[1]}/{key[0]}"
+    protocol, number = key
+    return f"{number}/{protocol}"
 
 
 def _name(view: StoreView, id: ServiceId | None) -> str:

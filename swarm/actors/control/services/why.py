@@ -29,7 +29,7 @@ from swarm.wire.messages.control import ServiceWhy, SlotWhy, TaskView
 
 NODES_SHOWN = 20
 """Lines of obstacles that are shown, those of the nodes that come closest to fitting first. More would not fit on a screen."""
-_TOLD = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_STARTED)
+_NOTED_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_STARTED)
 
 Explained: TypeAlias = "dict[tuple[RevisionNumber, NodeId], Explanation | None]"
 
@@ -59,7 +59,7 @@ def _newest_by_slot(service: Service, tasks: Iterable[Task]) -> list[Task]:
 
 def _notes(view: StoreView, service: Service, shown: Iterable[Task]) -> Iterator[str]:
     status, mode = service.update_status, service.spec.mode
-    if status is not None and status.state in _TOLD:
+    if status is not None and status.state in _NOTED_STATES:
         yield status.message
     if isinstance(mode, ReplicatedJob) and mode.max_concurrent == 0 and mode.total_completions:
         yield "nothing starts: --max-concurrent is 0"

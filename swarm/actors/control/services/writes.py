@@ -36,6 +36,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.networks.virtual import with_numbers
 from swarm.plan.nodes.offers import why_without
 from swarm.plan.order.circle import circle_with
+from swarm.plan.runs.planner import run_by_hand
 from swarm.plan.schedule.filters import fixed_failure
 from swarm.plan.schedule.need import need_of
 from swarm.plan.services.revise import as_scaled_since, is_job, next_revision, revise
@@ -214,6 +215,21 @@ def remove_service(view: StoreView, who: str) -> tuple[Service, Group]:
     """The service to remove, and the group that does so. Its planner then stops its tasks."""
     service = find_service(view, who)
     return service, (Delete(Kind.SERVICE, service.id),)
+
+
+def start_run(view: StoreView, who: str, author: NodeId, now: Instant) -> tuple[Service, int]:
+    """The job with a run that starts, or waits for the one that goes on, and the number of that run."""
+    service = find_service(view, who)
+    name = service.spec.name
+    if not is_job(service.spec):
+        raise SwarmError(ErrorCode.INVALID, f"service {name} is no job: it runs all the time")
+    changed = run_by_hand(view, service, now, author)
+    if changed is service:
+        going_on = next((str(run.number) for run in service.runs if run.is_open), "")
+        hint = f"swarm svc runs {name} shows it; swarm svc update {name} --force stops it and starts another"
+        text = f"run {going_on} of {name} still goes on, and its schedule lets no other begin"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+    return changed, changed.runs[-1].number or changed.job_iteration + 2
 
 
 def check_circle(view: StoreView, spec: ServiceSpec) -> None:

@@ -5,8 +5,7 @@ The state is consistent, and contains everything that was acknowledged before th
 
 from __future__ import annotations
 
-import trio
-
+from swarm.actors.control.requests import READ_TIMEOUT_S, ending
 from swarm.actors.raft.messages import SnapshotTaken, TakeSnapshot
 from swarm.actors.store.messages import ReadBarrier
 from swarm.model.ids import ClusterId
@@ -16,14 +15,13 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
 from swarm.wire.messages.control import BackupPart
 
-READ_TIMEOUT_S = 20.0
 SNAPSHOT_TIMEOUT_S = 60.0
 """Encoding a million objects takes a few seconds."""
 
 
 async def send_backup(store: Ref, clock: Clock, sink: Sink[BackupPart]) -> None:
     """Send the state piece by piece, as fast as the reader takes it."""
-    try:
+    with ending(sink):
         view: StoreView = await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
         if view.cluster is None:
             raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; try again in a moment")
@@ -32,9 +30,3 @@ async def send_backup(store: Ref, clock: Clock, sink: Sink[BackupPart]) -> None:
         for number, chunk in enumerate(taken.chunks, 1):
             last = number == len(taken.chunks)
             await sink.send(BackupPart(chunk, cluster_id, taken.index, clock.now(), last))
-    except SwarmError as error:
-        sink.fail(error)
-        return
-    except trio.BrokenResourceError:
-        return  # the reader left
-    sink.close()

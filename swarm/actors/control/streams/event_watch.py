@@ -8,6 +8,7 @@ from contextlib import aclosing
 
 import trio
 
+from swarm.actors.control.requests import READ_TIMEOUT_S, ending
 from swarm.actors.store.messages import ReadBarrier, WatchStore
 from swarm.model.store.view import StoreView
 from swarm.plan.journal import BEGINNING, Journal, Position, position_of
@@ -17,7 +18,6 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
 from swarm.wire.messages.events import EventsSeen, FollowEvents
 
-READ_TIMEOUT_S = 20.0
 EVENTS_AT_ONCE = 500
 """Events in one item, some 200 KB."""
 
@@ -26,46 +26,27 @@ async def follow_events(
     store: Ref, journal: Callable[[], Journal], request: FollowEvents, clock: Clock, sink: Sink[EventsSeen]
 ) -> None:
     """Send the events that the request asks for. Fails when this manager no longer leads."""
-    with trio.CancelScope() as scope:
+    with trio.CancelScope() as scope, ending(sink):
         sink.on_close(scope.cancel)
-        try:
-            view: StoreView = await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
-            await _send(store, view, journal, request, clock, sink)
-        except SwarmError as error:
-            sink.fail(error)
-        except trio.BrokenResourceError:
-            pass  # the reader left
-        except trio.EndOfChannel:
-            sink.fail(SwarmError(ErrorCode.UNAVAILABLE, "the leader changed"))
-
-
-async def _send(
-    store: Ref,
-    view: StoreView,
-    journal: Callable[[], Journal],
-    request: FollowEvents,
-    clock: Clock,
-    sink: Sink[EventsSeen],
-) -> None:
-    end = math.inf if request.until is None else trio.current_time() + request.until - clock.now()
-    last = journal().newest
-    first: list[ClusterEvent] = []
-    missed = False
-    if request.after_index is not None:
-        asked = request.after_index, request.after_number
-        first, missed = journal().after(asked), not journal().has_all_after(asked)
-        last = max(last, asked)
-    elif request.since is not None:
-        first = journal().since(view, request.since)
-    if request.until is not None:
-        first = [event for event in first if event.at <= request.until]
-    for start in range(0, max(len(first), 1), EVENTS_AT_ONCE):
-        reached = last if start + EVENTS_AT_ONCE >= len(first) else BEGINNING
-        await sink.send(EventsSeen(tuple(first[start : start + EVENTS_AT_ONCE]), missed and not start, *reached))
-    async with aclosing(new_events(store, journal, last, end)) as items:
-        async for item in items:
-            await sink.send(item)
-    sink.close()
+        view: StoreView = await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
+        end = math.inf if request.until is None else trio.current_time() + request.until - clock.now()
+        last = journal().newest
+        first: list[ClusterEvent] = []
+        missed = False
+        if request.after_index is not None:
+            asked = request.after_index, request.after_number
+            first, missed = journal().after(asked), not journal().has_all_after(asked)
+            last = max(last, asked)
+        elif request.since is not None:
+            first = journal().since(view, request.since)
+        if request.until is not None:
+            first = [event for event in first if event.at <= request.until]
+        for start in range(0, max(len(first), 1), EVENTS_AT_ONCE):
+            reached = last if start + EVENTS_AT_ONCE >= len(first) else BEGINNING
+            await sink.send(EventsSeen(tuple(first[start : start + EVENTS_AT_ONCE]), missed and not start, *reached))
+        async with aclosing(new_events(store, journal, last, end)) as items:
+            async for item in items:
+                await sink.send(item)
 
 
 async def new_events(

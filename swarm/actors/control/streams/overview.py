@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 import trio
 from attrs import define, evolve, field
 
-from swarm.actors.control.streams.progress import PAUSE_SHARE, READ_TIMEOUT_S, keep_following
+from swarm.actors.control.requests import READ_TIMEOUT_S
+from swarm.actors.control.streams.progress import PAUSE_SHARE, keep_following
 from swarm.actors.control.views import bare_service_view, listed_node_view, listed_task_view, service_view
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.set_aside import SetAside

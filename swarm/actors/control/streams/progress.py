@@ -10,6 +10,7 @@ from typing import TypeVar
 import trio
 from attrs import evolve
 
+from swarm.actors.control.requests import READ_TIMEOUT_S, ending
 from swarm.actors.control.services.ports import unserved
 from swarm.actors.control.slices import in_slices
 from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
@@ -32,9 +33,8 @@ T = TypeVar("T")
 WATCHED = WatchStore(frozenset(Kind) - {Kind.CLUSTER})
 WATCH_WINDOW = 256
 """Batches that a watcher may fall behind before it has to start again."""
-READ_TIMEOUT_S = 20.0
 PAUSE_SHARE = 9
-"""After each look, wait this many times as long as it took. A client that waits for a service of 100,000 tasks must not
+"""After each check, wait this many times as long as it took. A client that waits for a service of 100,000 tasks must not
 keep the leader busy."""
 DOUBTFUL_HOLD_S = UpdateConfig().monitor_s
 """Seconds that tasks must run before they count as converged, once one has failed. Otherwise a task that lives for two
@@ -74,7 +74,7 @@ async def follow_service(
                 return True
         return False
 
-    async def look(view: StoreView) -> ServiceProgress:
+    async def describe(view: StoreView) -> ServiceProgress:
         now = clock.now()
         progress = await in_slices(progress_in_slices(view, id, now))
         if (why := set_aside(id)) and not progress.converged:
@@ -84,7 +84,7 @@ async def follow_service(
         steady_s = max(0.0, now - progress.began_at) if progress.began_at else 0.0
         return hold.judge(patience.judge(evolve(progress, notes=notes), now_s), now_s, steady_s)
 
-    await follow(store, clock, sink, touches, look, last=lambda progress: progress.removed)
+    await follow(store, clock, sink, touches, describe, last=lambda progress: progress.removed)
 
 
 class Hold:
@@ -156,11 +156,11 @@ async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainPro
         found = event.object
         return isinstance(found, Task) or (event.kind is Kind.NODE and isinstance(found, Node) and found.id == id)
 
-    async def look(view: StoreView) -> DrainProgress:
+    async def describe(view: StoreView) -> DrainProgress:
         node = view.node(id)
         return drain_progress(view, id) if node is not None else DrainProgress(id, remaining=0, converged=True)
 
-    await follow(store, clock, sink, touches, look, last=lambda progress: progress.converged)
+    await follow(store, clock, sink, touches, describe, last=lambda progress: progress.converged)
 
 
 async def follow(
@@ -168,15 +168,36 @@ async def follow(
     clock: Clock,
     sink: Sink[T],
     touches: Callable[[Event], bool],
-    look: Callable[[StoreView], Awaitable[T]],
+    describe: Callable[[StoreView], Awaitable[T]],
     last: Callable[[T], bool],
     watched: WatchStore = WATCHED,
 ) -> None:
-    """Send what `look` makes of the newest state whenever it changes, until `last` accepts it. `touches` chooses the
+    """Send what `describe` makes of the newest state whenever it changes, until `last` accepts it. `touches` chooses the
     events that can change it."""
 
     async def serve(inlet: Inlet[Committed]) -> None:
-        await _send_changes(inlet, clock, sink, touches, look, last)
+        shown: T | None = None
+        view: StoreView | None = None
+        seen = Version(0)
+        recheck_at = math.inf
+        while True:
+            committed: Committed | None = None
+            with trio.move_on_at(recheck_at):
+                committed = await inlet.receive()
+            if committed is not None:
+                first, view = view is None, committed.view
+                if not first and (committed.index <= seen or not any(touches(event) for event in committed.events)):
+                    continue
+            assert view is not None, "the first item is waited for without a limit"
+            began, seen = clock.monotonic(), view.version
+            facts = await describe(view)
+            if facts != shown:
+                shown = facts
+                await sink.send(facts)
+            if last(facts):
+                return
+            await trio.sleep(PAUSE_SHARE * (clock.monotonic() - began))
+            recheck_at = trio.current_time() + RECHECK_S
 
     await keep_following(store, watched, sink, serve)
 
@@ -186,53 +207,13 @@ async def keep_following(
 ) -> None:
     """Run `serve` with the store's changes until it returns or the reader leaves. If it was too slow for the changes, it
     starts again from the present state."""
-    with trio.CancelScope() as scope:
+    with trio.CancelScope() as scope, ending(sink):
         sink.on_close(scope.cancel)
         while True:
             try:
                 await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
                 async with store.stream(watched, window=WATCH_WINDOW) as inlet:
-                    await serve(inlet)
-                return
+                    return await serve(inlet)
             except SwarmError as error:
                 if error.code is not ErrorCode.OVERRUN:  # a pause took longer than the window lasts
-                    sink.fail(error)
-                    return
-            except trio.BrokenResourceError:
-                return  # the reader left
-            except trio.EndOfChannel:
-                sink.fail(SwarmError(ErrorCode.UNAVAILABLE, "the leader changed"))
-                return
-
-
-async def _send_changes(
-    inlet: Inlet[Committed],
-    clock: Clock,
-    sink: Sink[T],
-    touches: Callable[[Event], bool],
-    look: Callable[[StoreView], Awaitable[T]],
-    last: Callable[[T], bool],
-) -> None:
-    shown: T | None = None
-    view: StoreView | None = None
-    seen = Version(0)
-    look_at = math.inf
-    while True:
-        committed: Committed | None = None
-        with trio.move_on_at(look_at):
-            committed = await inlet.receive()
-        if committed is not None:
-            first, view = view is None, committed.view
-            if not first and (committed.index <= seen or not any(touches(event) for event in committed.events)):
-                continue
-        assert view is not None, "the first item is waited for without a limit"
-        began, seen = clock.monotonic(), view.version
-        facts = await look(view)
-        if facts != shown:
-            shown = facts
-            await sink.send(facts)
-        if last(facts):
-            sink.close()
-            return
-        await trio.sleep(PAUSE_SHARE * (clock.monotonic() - began))
-        look_at = trio.current_time() + RECHECK_S
+                    raise
