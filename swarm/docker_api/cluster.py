@@ -10,15 +10,14 @@ import base64
 from functools import lru_cache
 from typing import Any
 
-from attrs import frozen
+from attrs import field, frozen
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from swarm.ca.certificates import load_certificates
-from swarm.docker_api import roots
-from swarm.docker_api.came import Came
+from swarm.docker_api.came import Came, JsonFields
 from swarm.docker_api.fields.kinds import DURATION, MAP, NUMBER, SWITCH, constant, unsigned
-from swarm.docker_api.fields.table import Field, FieldConverter, Json, NameTranslator, Plain, Section
-from swarm.docker_api.times import time_text
+from swarm.docker_api.fields.table import Field, FieldConverter, Json, NameTranslator, Plain, Section, nested
+from swarm.docker_api.times import object_json
 from swarm.model.addresses.subnets import CHOSEN_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings
@@ -33,11 +32,9 @@ class IfGiven:
     zero_counts: bool = False
 
     def show(self, value: Any, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return self.kind.show(value, names)
 
     def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        """See `FieldConverter`."""
         is_given = came.value is not None if self.zero_counts else not came.is_empty
         return self.kind.read(came, present, names) if is_given else present
 
@@ -58,7 +55,9 @@ _AUTOLOCK = Field("AutoLockManagers", "autolock", IfGiven(SWITCH, zero_counts=Tr
 _EXPIRY = Field("NodeCertExpiry", "certificate_expiry_s", IfGiven(DURATION))
 _FORCE_ROTATE = Field("ForceRotate", "root_changes", IfGiven(unsigned(), zero_counts=True))
 _ELSEWHERE = Plain(lambda _: None, lambda _: None)
-"""No setting: `roots.py` reads it."""
+"""No setting: `read_root` reads it."""
+_ROOT_FIELDS = [Field(key, "", _ELSEWHERE) for key in ("SigningCACert", "SigningCAKey", "ExternalCAs")]
+"""They are never shown, so no client sends them back."""
 SETTINGS = Section(
     (
         Field(
@@ -67,7 +66,7 @@ SETTINGS = Section(
             constant("default", why='swarm spec must be named "default", since a cluster has no name of its own'),
         ),
         Field("Labels", "labels", IfGiven(MAP, zero_counts=True), always=True),
-        Field("Orchestration", "", Section((_HISTORY,))),
+        nested("Orchestration", _HISTORY),
         Field(
             "Raft",
             "raft",
@@ -81,9 +80,9 @@ SETTINGS = Section(
                 )
             ),
         ),
-        Field("Dispatcher", "", Section((Field("HeartbeatPeriod", "heartbeat_period_s", IfGiven(DURATION)),))),
-        Field("CAConfig", "", Section((_EXPIRY, _FORCE_ROTATE, *(Field(key, "", _ELSEWHERE) for key in roots.FIELDS)))),
-        Field("EncryptionConfig", "", Section((_AUTOLOCK,))),
+        nested("Dispatcher", Field("HeartbeatPeriod", "heartbeat_period_s", IfGiven(DURATION))),
+        nested("CAConfig", _EXPIRY, _FORCE_ROTATE, *_ROOT_FIELDS),
+        nested("EncryptionConfig", _AUTOLOCK),
     )
 )
 
@@ -91,10 +90,7 @@ SETTINGS = Section(
 def cluster_json(cluster: Cluster, *, with_tokens: bool) -> dict[str, Any]:
     """The cluster. Its join tokens are for `GET /swarm` alone."""
     shown = {
-        "ID": cluster.id,
-        "Version": {"Index": cluster.version},
-        "CreatedAt": time_text(cluster.created_at),
-        "UpdatedAt": time_text(cluster.created_at),
+        **object_json(cluster.id, cluster.version, cluster.created_at, cluster.created_at),
         "Spec": {
             **SETTINGS.show_all(cluster.settings, _NO_NAMES),
             "TaskDefaults": {},
@@ -128,3 +124,43 @@ def read_settings(sent: Came, present: ClusterSettings) -> ClusterSettings:
     """The settings that a client sent, merged into the present ones. Raises INVALID."""
     found: ClusterSettings = SETTINGS.read(sent, present, _NO_NAMES)
     return found
+
+
+# --- the root certificate that `docker swarm ca --rotate` and `docker swarm init` send among the settings ------------
+@frozen
+class SentRoot:
+    """What the client wants. Without a certificate, the managers create one."""
+
+    certificate: bytes = field(default=b"", repr=False)
+    key: bytes = field(default=b"", repr=False)
+    signers: tuple[str, ...] = ()
+    """URLs of external CAs that have the key."""
+
+
+def read_root(settings: Came) -> SentRoot:
+    """The root in a cluster's settings. Raises INVALID.
+
+    Clients name the certificate of external CAs beside the key, or with each CA.
+    """
+    sent = settings.fields()["CAConfig"].fields()
+    certificate, key = sent["SigningCACert"], sent["SigningCAKey"]
+    external = [one.fields() for one in sent["ExternalCAs"].items()]
+    if certificate.is_empty:
+        certificate = next((one["CACert"] for one in external if not one["CACert"].is_empty), certificate)
+    if certificate.is_empty and (external or not key.is_empty):
+        certificate.refuse(
+            "the root certificate is missing: docker swarm ca --rotate takes it with --ca-cert, and docker swarm init with "
+            "cacert=FILE in --external-ca"
+        )
+    signers = tuple([_url(one, certificate) for one in external])
+    return SentRoot(certificate.text().encode(), key.text().encode(), signers)
+
+
+def _url(external: JsonFields, certificate: Came) -> str:
+    external.refuse_others(("Protocol", "URL", "CACert"))
+    protocol, root = external["Protocol"], external["CACert"]
+    if protocol.text().lower() not in ("", "cfssl"):
+        protocol.refuse("only cfssl is supported")
+    if root.text().split() not in ([], certificate.text().split()):
+        root.refuse("it is another certificate than that of the new root")
+    return external["URL"].text()

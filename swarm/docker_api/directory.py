@@ -8,7 +8,7 @@ with the same name.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 from swarm.model.changes import Kind
@@ -43,7 +43,7 @@ def file_id(file: ClusterFile) -> str:
 
 
 class ObjectIndex:
-    """The objects of one view, and the ids of those that specs refer to by name."""
+    """The objects of one view, and the ids of those that specs refer to by name: a `NameTranslator`."""
 
     def __init__(self, view: StoreView) -> None:
         self.view = view
@@ -55,26 +55,23 @@ class ObjectIndex:
         return found or self._by_prefix(Kind.SERVICE, who, lambda id: self.view.service(ServiceId(id)))
 
     def node(self, who: str) -> Node:
-        """A node."""
         found = self.view.node(NodeId(who))
         if found is not None:
             return found
         named = [node for node in self.view.nodes() if who and node.description.hostname == who]
-        if len(named) > 1:
-            raise _ambiguous("node", who, len(named))
-        return named[0] if named else self._by_prefix(Kind.NODE, who, lambda id: self.view.node(NodeId(id)))
+        return (
+            _only("node", who, named)
+            if named
+            else self._by_prefix(Kind.NODE, who, lambda id: self.view.node(NodeId(id)))
+        )
 
     def task(self, who: str) -> Task:
         """A task. Docker's tasks have no names of their own."""
         return self.view.task(TaskId(who)) or self._by_prefix(Kind.TASK, who, lambda id: self.view.task(TaskId(id)))
 
     def _by_prefix(self, kind: Kind, who: str, get: Callable[[str], T | None]) -> T:
-        ids = [*self.view.ids_with_prefix(kind, who)] if who else []
-        if len(ids) > 1:
-            raise _ambiguous(kind.value, who, len(ids))
-        found = get(ids[0]) if ids else None
-        if found is None:
-            raise _not_found(kind.value, who)
+        found = get(_only(kind.value, who, [*self.view.ids_with_prefix(kind, who)] if who else []))
+        assert found is not None, "the prefix index names stored objects"
         return found
 
     def network(self, who: str) -> Network:
@@ -92,23 +89,19 @@ class ObjectIndex:
 
     # --- names in specs --------------------------------------------------------------------------------------------
     def network_id(self, name: str) -> str:
-        """See `NameTranslator`."""
         if name in PREDEFINED:
             return derived_id("network", name)
         network = self.view.networks.named(name)
         return name if network is None else network_id(network)
 
     def network_name(self, who: str) -> str:
-        """See `NameTranslator`."""
         return predefined(who) or self.network(who).name
 
     def file_id(self, kind: FileKind, name: str) -> str:
-        """See `NameTranslator`."""
         file = self.view.files.newest(kind, name)
         return name if file is None else file_id(file)
 
     def file_name(self, kind: FileKind, who: str) -> str:
-        """See `NameTranslator`."""
         return self.file(kind, who).name
 
 
@@ -119,17 +112,12 @@ def predefined(who: str) -> str:
 
 def _one(noun: str, who: str, all: Iterable[T], id_of: Callable[[T], str]) -> T:
     """The object whose id begins with `who`."""
-    found = [item for item in all if who and id_of(item).startswith(who)]
-    if len(found) > 1:
-        raise _ambiguous(noun, who, len(found))
-    if not found:
-        raise _not_found(noun, who)
-    return found[0]
+    return _only(noun, who, [item for item in all if who and id_of(item).startswith(who)])
 
 
-def _not_found(noun: str, who: str) -> SwarmError:
-    return SwarmError(ErrorCode.NOT_FOUND, f"{noun} {brief(who)} not found")
-
-
-def _ambiguous(noun: str, who: str, count: int) -> SwarmError:
-    return SwarmError(ErrorCode.INVALID, f"{noun} {brief(who)} is ambiguous ({count} matches found)")
+def _only(noun: str, who: str, matches: Sequence[T]) -> T:
+    if len(matches) > 1:
+        raise SwarmError(ErrorCode.INVALID, f"{noun} {brief(who)} is ambiguous ({len(matches)} matches found)")
+    if not matches:
+        raise SwarmError(ErrorCode.NOT_FOUND, f"{noun} {brief(who)} not found")
+    return matches[0]

@@ -10,9 +10,8 @@ from typing import TypeAlias
 from attrs import evolve, field, frozen
 
 from swarm.docker_api.came import Came, JsonFields
-from swarm.docker_api.cluster import USUAL_POOL, is_usual_pool, read_settings
+from swarm.docker_api.cluster import USUAL_POOL, SentRoot, is_usual_pool, read_root, read_settings
 from swarm.docker_api.node_json import AVAILABILITIES
-from swarm.docker_api.roots import SentRoot, read_root
 from swarm.model.quote import brief
 from swarm.model.rules.validate import settings_problems
 from swarm.model.specs import NEW_CLUSTER, ClusterSettings

@@ -10,7 +10,7 @@ from attrs import field, frozen
 
 from swarm.docker_api.came import Came
 from swarm.docker_api.directory import file_id
-from swarm.docker_api.times import time_text
+from swarm.docker_api.times import object_json
 from swarm.model.objects import ClusterFile
 from swarm.model.specs import Labels
 from swarm.model.states import FileKind
@@ -26,10 +26,7 @@ def file_json(file: ClusterFile) -> dict[str, Any]:
     if file.driver:
         spec["Driver"] = {"Name": file.driver}
     return {
-        "ID": file_id(file),
-        "Version": {"Index": file.version},
-        "CreatedAt": time_text(file.first_at),
-        "UpdatedAt": time_text(file.created_at),
+        **object_json(file_id(file), file.version, file.first_at, file.created_at),
         "Spec": spec,
     }
 

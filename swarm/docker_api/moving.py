@@ -60,28 +60,24 @@ class Unmoved:
 
 @frozen
 class _Names:
-    """The names of a Docker Swarm's objects, by id and by name."""
+    """The names of a Docker Swarm's objects, by id and by name, as a `NameTranslator`."""
 
     networks: Mapping[str, Mapping[str, Any]]
     files: Mapping[FileKind, Mapping[str, Mapping[str, Any]]] = field(factory=dict)
 
     def network_id(self, name: str) -> str:
-        """See `NameTranslator`."""
         return str(self.networks.get(name, {}).get("Id", name))
 
     def network_name(self, who: str) -> str:
-        """See `NameTranslator`."""
         found = self.networks.get(who)
         if found is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"network {who} is gone")
         return str(found["Name"])
 
     def file_id(self, kind: FileKind, name: str) -> str:
-        """See `NameTranslator`."""
         return str(self.files[kind].get(name, {}).get("ID", name))
 
     def file_name(self, kind: FileKind, who: str) -> str:
-        """See `NameTranslator`."""
         found = self.files[kind].get(who)
         if found is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"{kind} {who} is gone")

@@ -7,7 +7,7 @@ from typing import Any
 
 from swarm.docker_api.came import Came
 from swarm.docker_api.directory import ObjectIndex, derived_id, network_id
-from swarm.docker_api.times import NONE, time_text
+from swarm.docker_api.times import NONE, object_json, time_text
 from swarm.model.addresses.networks_ipv6 import by_family
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.objects import Network, network_key
@@ -92,10 +92,7 @@ def network_services(directory: ObjectIndex, network: Network) -> dict[str, Any]
 def attached_network(network: Network) -> dict[str, Any]:
     """A network as a task's attachment shows it, which is another form than that of a network itself."""
     return {
-        "ID": network_id(network),
-        "Version": {"Index": network.version},
-        "CreatedAt": time_text(network.created_at),
-        "UpdatedAt": time_text(network.created_at),
+        **object_json(network_id(network), network.version, network.created_at, network.created_at),
         "Spec": {
             "Name": network.name,
             "Labels": dict(network.labels),

@@ -7,7 +7,7 @@ from typing import Any
 from attrs import evolve
 
 from swarm.docker_api.came import Came, JsonFields
-from swarm.docker_api.times import time_text
+from swarm.docker_api.times import object_json
 from swarm.model.objects import Node
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, Role
@@ -21,10 +21,7 @@ def node_json(node: Node, tls: dict[str, str], leader: bool, reachable: bool | N
     """A node. The last two are what the managers know of another manager's Raft member."""
     about = node.description
     shown: dict[str, Any] = {
-        "ID": node.id,
-        "Version": {"Index": node.version},
-        "CreatedAt": time_text(node.created_at),
-        "UpdatedAt": time_text(max(node.created_at, node.status.since)),
+        **object_json(node.id, node.version, node.created_at, max(node.created_at, node.status.since)),
         "Spec": {
             "Labels": dict(node.spec.labels),
             "Role": node.spec.desired_role.name.lower(),

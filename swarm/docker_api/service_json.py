@@ -10,9 +10,8 @@ from typing import Any
 from swarm.docker_api.directory import ObjectIndex, network_id
 from swarm.docker_api.fields.container import UNSHOWN
 from swarm.docker_api.fields.service import RESTART, TASK, UPDATE, show_service
-from swarm.docker_api.times import time_text
+from swarm.docker_api.times import object_json, time_text
 from swarm.model.addresses.subnets import virtual_address
-from swarm.model.ids import RevisionNumber
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.specs import GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec, UpdateConfig
 from swarm.model.states import UpdateState
@@ -71,13 +70,10 @@ def _keep(kept: dict[str, Any], key: str, value: object) -> None:
 def service_json(directory: ObjectIndex, service: Service, *, defaults: bool = False) -> dict[str, Any]:
     """A service. With `defaults`, the keys that its spec does not set are there, too."""
     shown: dict[str, Any] = {
-        "ID": service.id,
-        "Version": {"Index": service.version},
-        "CreatedAt": time_text(service.created_at),
-        "UpdatedAt": time_text(service.updated_at),
+        **object_json(service.id, service.version, service.created_at, service.updated_at),
         "Spec": _spec(directory, service.spec, defaults),
     }
-    previous = _revision(directory.view, service, service.previous)
+    previous = None if service.previous is None else directory.view.revision(service.id, service.previous)
     if previous is not None:
         shown["PreviousSpec"] = _spec(directory, previous.spec, defaults)
     endpoint = shown["Spec"]["EndpointSpec"]
@@ -107,17 +103,13 @@ def bare_service_json(service: Service) -> dict[str, Any]:
         "TaskTemplate": {"ContainerSpec": {"Image": UNSHOWN}},
         "Mode": {"Replicated": {"Replicas": 0}},
     }
-    times = {"CreatedAt": time_text(service.created_at), "UpdatedAt": time_text(service.updated_at)}
-    return {"ID": service.id, "Version": {"Index": service.version}, **times, "Spec": spec, "Endpoint": {"Spec": {}}}
+    head = object_json(service.id, service.version, service.created_at, service.updated_at)
+    return {**head, "Spec": spec, "Endpoint": {"Spec": {}}}
 
 
 def index(number: int) -> dict[str, int]:
     """A version or iteration; Docker leaves out 0."""
     return {"Index": number} if number else {}
-
-
-def _revision(view: StoreView, service: Service, number: RevisionNumber | None) -> Revision | None:
-    return None if number is None else view.revision(service.id, number)
 
 
 def _virtual_addresses(directory: ObjectIndex, service: Service) -> Iterator[dict[str, str]]:
@@ -131,11 +123,8 @@ def _virtual_addresses(directory: ObjectIndex, service: Service) -> Iterator[dic
 
 def _spec(directory: ObjectIndex, spec: ServiceSpec, defaults: bool) -> dict[str, Any]:
     shown = show_service(spec, directory)
-    return _with_defaults(shown, directory) if defaults else shown
-
-
-def _with_defaults(shown: dict[str, Any], directory: ObjectIndex) -> dict[str, Any]:
-    """The same JSON with the defaults of missing keys."""
+    if not defaults:
+        return shown
     template = shown["TaskTemplate"]
     container = template["ContainerSpec"]
     container.setdefault("StopGracePeriod", STOP_GRACE_NS)

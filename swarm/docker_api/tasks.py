@@ -8,8 +8,8 @@ from typing import Any
 from swarm.docker_api.directory import ObjectIndex
 from swarm.docker_api.network_json import attached_network
 from swarm.docker_api.service_json import Texts, compact, index
-from swarm.docker_api.times import time_text
-from swarm.model.objects import Task, TaskStatus
+from swarm.docker_api.times import object_json, time_text
+from swarm.model.objects import Task
 from swarm.model.states import TaskState
 
 
@@ -29,10 +29,7 @@ def task_name(task: Task, service: str) -> str:
 def _task(directory: ObjectIndex, task: Task) -> dict[str, Any]:
     """Everything but the spec."""
     shown: dict[str, Any] = {
-        "ID": task.id,
-        "Version": {"Index": task.version},
-        "CreatedAt": time_text(task.created_at),
-        "UpdatedAt": time_text(task.status.applied_at or task.created_at),
+        **object_json(task.id, task.version, task.created_at, task.status.applied_at or task.created_at),
         "Labels": {},
         "ServiceID": task.service_id,
         "Status": _status(task),
@@ -69,24 +66,12 @@ def _status(task: Task) -> dict[str, Any]:
             "PID": status.pid,
             "ExitCode": status.exit_code or 0,
         }
-    shown["PortStatus"] = _ports(status)
+    ports = [
+        {"Protocol": port.protocol, "TargetPort": port.target, "PublishedPort": port.published, "PublishMode": "host"}
+        for port in status.ports
+    ]
+    shown["PortStatus"] = {"Ports": ports} if ports else {}
     return shown
-
-
-def _ports(status: TaskStatus) -> dict[str, Any]:
-    if not status.ports:
-        return {}
-    return {
-        "Ports": [
-            {
-                "Protocol": port.protocol,
-                "TargetPort": port.target,
-                "PublishedPort": port.published,
-                "PublishMode": "host",
-            }
-            for port in status.ports
-        ]
-    }
 
 
 def _attachments(directory: ObjectIndex, task: Task) -> Iterator[dict[str, Any]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 from swarm.model.ids import Instant
 
@@ -20,6 +21,16 @@ def time_text(at: Instant) -> str:
     whole, rest = divmod(nanoseconds_of(at), 1_000_000_000)
     moment = _EPOCH + timedelta(seconds=whole)
     return f"{moment:%Y-%m-%dT%H:%M:%S}.{rest:09}Z"
+
+
+def object_json(id: str, version: int, created_at: Instant, updated_at: Instant) -> dict[str, Any]:
+    """The fields that every object of a cluster begins with."""
+    return {
+        "ID": id,
+        "Version": {"Index": version},
+        "CreatedAt": time_text(created_at),
+        "UpdatedAt": time_text(updated_at),
+    }
 
 
 def nanoseconds_of(at: Instant) -> int:

@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Any, TypeVar
 
 from swarm.docker_api.came import Came
-from swarm.docker_api.times import time_text
+from swarm.docker_api.times import object_json, time_text
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.specs import DriverVolumeSpec, Topology
 from swarm.model.states import Availability, ClaimStep, Sharing, VolumeScope
@@ -25,12 +25,9 @@ _STATES = {
 # --- showing them --------------------------------------------------------------------------------------------------
 def volume_json(volume: DriverVolume) -> dict[str, Any]:
     """A volume. What only its nodes may know is left out."""
-    spec, at = volume.spec, time_text(volume.created_at)
+    spec = volume.spec
     about: dict[str, Any] = {
-        "ID": volume.number,
-        "Version": {"Index": volume.version},
-        "CreatedAt": at,
-        "UpdatedAt": at,
+        **object_json(volume.number, volume.version, volume.created_at, volume.created_at),
         "Spec": _spec(spec),
         "PublishStatus": [{"NodeID": one.node_id, "State": _STATES[one.step]} for one in volume.claims],
     }
@@ -43,7 +40,7 @@ def volume_json(volume: DriverVolume) -> dict[str, Any]:
     return {
         "Name": volume.id,
         "Driver": spec.driver,
-        "CreatedAt": at,
+        "CreatedAt": time_text(volume.created_at),
         "Mountpoint": "",
         "Scope": "global",
         "Labels": dict(spec.labels),

@@ -246,13 +246,12 @@ class Exchange:
 
 
 class _Body:
-    """The present request's body."""
+    """The present request's `Body`."""
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
 
     async def read(self, limit: int = BODY_BYTES_MAX) -> bytes | Refusal:
-        """See `Body`."""
         body, size = bytearray(), 0
         while part := await self._exchange.body_part():
             if isinstance(part, Refusal):
@@ -266,19 +265,17 @@ class _Body:
         return bytes(body)
 
     async def receive(self) -> bytes | Refusal:
-        """See `Body`."""
         return await self._exchange.body_part()
 
 
 class _Taken:
-    """A connection that a handler has taken over. `early` are the bytes that came with the request's head."""
+    """A `HijackedConnection`. `early` are the bytes that came with the request's head."""
 
     def __init__(self, stream: trio.abc.HalfCloseableStream, early: bytes) -> None:
         self._stream = stream
         self._early = early
 
     async def receive_some(self, size_max: int | None = None) -> bytes:
-        """See `HijackedConnection`."""
         if self._early:
             size = len(self._early) if size_max is None else size_max
             part, self._early = self._early[:size], self._early[size:]
@@ -286,9 +283,7 @@ class _Taken:
         return bytes(await self._stream.receive_some(size_max))
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """See `HijackedConnection`."""
         await self._stream.send_all(data)
 
     async def send_eof(self) -> None:
-        """See `HijackedConnection`."""
         await self._stream.send_eof()

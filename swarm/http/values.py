@@ -47,16 +47,14 @@ class Body(Protocol):
 
 @frozen
 class ReadBody:
-    """A body that was read already, for handlers that forward a request."""
+    """A `Body` that was read already, for handlers that forward a request."""
 
     data: bytes = field(default=b"", repr=False)
 
     async def read(self, limit: int = BODY_BYTES_MAX) -> bytes | Refusal:
-        """See `Body`."""
         return self.data
 
     async def receive(self) -> bytes | Refusal:
-        """See `Body`."""
         raise NotImplementedError("it was read as a whole")
 
 
@@ -135,6 +133,12 @@ def json_response(value: Any, status: int = 200) -> Response:
     """A value as JSON, in one line."""
     body = json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
     return Response(status, (("Content-Type", JSON_TYPE),), body)
+
+
+def json_of(response: Response) -> Any:
+    """The value in a response that `json_response` has made."""
+    assert isinstance(response.body, bytes), "it is no stream"
+    return json.loads(response.body)
 
 
 def text_response(text: str, status: int = 200) -> Response:

@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from swarm.docker_api.came import Came
-from swarm.docker_api.cluster import read_settings
+from swarm.docker_api.cluster import SentRoot, read_settings
 from swarm.docker_api.entering import read_founding, read_joining
-from swarm.docker_api.roots import SentRoot
 from swarm.model.specs import ClusterSettings
 from swarm.runtime.errors import SwarmError
 

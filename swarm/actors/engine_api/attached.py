@@ -18,13 +18,13 @@ from attrs import evolve
 from swarm.actors.engine_api.bridges import BridgeFinder
 from swarm.actors.engine_api.engine import EngineBackend
 from swarm.docker_api.bridges import Bridge, Bridges, container_of_cluster
-from swarm.http.values import Answer, Handler, HttpRequest, Refusal, Response
+from swarm.http.values import Answer, Handler, HttpRequest, Refusal, Response, json_of
 
 OF_ENGINE = frozenset({"", "default", "bridge", "host", "none"})
 """Networks that every engine has."""
 CONNECTED_S = 10.0
 """Seconds to wait for this node to be on an attachable network. Programs create one and use it at once."""
-LOOK_S = 0.1
+CONNECTED_RETRY_S = 0.1
 
 
 class Attached:
@@ -42,7 +42,6 @@ class Attached:
         )
 
     async def container(self, request: HttpRequest) -> Answer:
-        """One container."""
         return await self._bridges.translated(request, container_of_cluster)
 
     async def usage(self, request: HttpRequest) -> Answer:
@@ -89,7 +88,7 @@ class Attached:
         if name in OF_ENGINE or name.startswith("container:"):
             return None
         ours = await self._cluster(evolve(request, method="GET", path=f"/networks/{quote(name, safe='')}", query={}))
-        shown = json.loads(ours.body) if isinstance(ours, Response) and isinstance(ours.body, bytes) else {}
+        shown = json_of(ours) if isinstance(ours, Response) else {}
         give_up_at = trio.current_time() + (CONNECTED_S if shown.get("Attachable") else 0.0)
         while True:
             bridge = await self._bridges.one(request, shown.get("Id", name))
@@ -97,7 +96,7 @@ class Attached:
                 return bridge
             if trio.current_time() >= give_up_at:
                 break
-            await trio.sleep(LOOK_S)
+            await trio.sleep(CONNECTED_RETRY_S)
         return Refusal(
             409,
             f"network {shown['Name']} is not connected to this node: no task on it runs here, and it was not made with "

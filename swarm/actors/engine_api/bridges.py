@@ -15,7 +15,7 @@ from swarm.actors.engine_api.engine import EngineBackend, Got
 from swarm.docker_api.bridges import Bridge, Bridges, filters_for_engine
 from swarm.docker_api.filters import read_any_filters
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
-from swarm.http.values import Answer, Handler, HttpRequest, Response, json_response
+from swarm.http.values import Answer, Handler, HttpRequest, Response, json_of, json_response
 from swarm.model.addresses.subnets import BRIDGE_PREFIX
 
 LEADER_S = 1.0
@@ -36,8 +36,7 @@ class BridgeFinder:
 
     async def all(self, request: HttpRequest) -> Bridges:
         """The present bridges. `request` is the client's."""
-        got = await self._engine.ask("GET", f"/networks?{_OURS}")
-        found = {it["Name"]: it for it in got.value} if isinstance(got, Got) and got.status == 200 else {}
+        found = {it["Name"]: it for it in await self._engine.get(f"/networks?{_OURS}") or ()}
         ids = await self._ids(request, [it["Labels"][LABEL_NETWORK_NAME] for it in found.values()]) if found else {}
         self._last = {name: _read(it, ids) for name, it in found.items()}
         return self._last
@@ -50,9 +49,7 @@ class BridgeFinder:
             ours = await self._cluster(asked)
         if waiting.cancelled_caught:
             return {it.network: it.id for it in self._last.values()}
-        if not isinstance(ours, Response) or not isinstance(ours.body, bytes):
-            return {}
-        return {it["Name"]: it["Id"] for it in json.loads(ours.body)}
+        return {it["Name"]: it["Id"] for it in json_of(ours)} if isinstance(ours, Response) else {}
 
     async def one(self, request: HttpRequest, who: str) -> Bridge | None:
         """The bridge of the network that the client names."""

@@ -98,6 +98,11 @@ class EngineBackend:
                 return Refusal(502, f"the Docker Engine of this node: {error}")
         return Refusal(504, f"the Docker Engine of this node did not answer within {timeout_s:g} s")
 
+    async def get(self, target: str) -> Any:
+        """The JSON value at this target; None unless the engine has it."""
+        got = await self.ask("GET", target)
+        return got.value if isinstance(got, Got) and got.status == 200 else None
+
     async def open(self, method: str, target: str, headers: Headers = (), body: bytes = b"") -> Response | Refusal:
         """The answer to one request, with a body that is read as it arrives."""
         stream = await self._dial()

@@ -12,7 +12,7 @@ them.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
@@ -22,7 +22,6 @@ from attrs import evolve, frozen
 
 from swarm.actors.context import ManagerContext, NodeContext, NodePorts
 from swarm.actors.engine_api.cluster.cluster import ClusterClient
-from swarm.actors.engine_api.cluster.routes import cluster_routes
 from swarm.actors.engine_api.elsewhere import Elsewhere
 from swarm.actors.engine_api.engine import EngineBackend
 from swarm.actors.engine_api.front import Front
@@ -157,3 +156,22 @@ async def show_cluster(
         group = "" if node.config.docker_group else file.docker_group
         node.learn(evolve(file, docker_socket=path, docker_group=group))
         raise failure
+
+
+def cluster_routes(cluster: ClusterClient) -> Iterator[Route]:
+    """The paths that the cluster answers. What their handlers need is loaded for the first request: most nodes never get one.
+
+    `/info`, `/networks` and `/events` are answered here for the cluster alone. `front.py` adds the engine's part. A handler may
+    raise `SwarmError`, which becomes a status (`refusals.py`).
+    """
+    from swarm.actors.engine_api.cluster.event_stream import events
+    from swarm.actors.engine_api.cluster.logs import Logs
+    from swarm.actors.engine_api.cluster.reads import Reads
+    from swarm.actors.engine_api.cluster.service_writes import ServiceWrites
+    from swarm.actors.engine_api.cluster.volume_writes import Volumes
+    from swarm.actors.engine_api.cluster.writes import Writes
+
+    writes = ServiceWrites(cluster), Writes(cluster), Volumes(cluster)
+    for group in (Reads(cluster), *writes, Logs(cluster)):
+        yield from group.routes()
+    yield Route("GET", "/events", partial(events, cluster))

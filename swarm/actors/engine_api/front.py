@@ -4,24 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, partial
+from urllib.parse import quote, unquote
 
 import trio
+from attrs import evolve
 
 from swarm.actors.engine_api.attached import Attached
 from swarm.actors.engine_api.engine import EngineBackend
 from swarm.actors.engine_api.greetings import Greetings
 from swarm.actors.engine_api.merged import Merged
-from swarm.actors.engine_api.named import WholeNames
 from swarm.actors.engine_api.refusals import refusal_of
 from swarm.actors.engine_api.versions import wrong_version
-from swarm.actors.engine_api.volume_answers import SharedVolumes
+from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NUMBER
 from swarm.http.routes import NOT_FOUND, Found, Route, Routes
-from swarm.http.values import Answer, HttpRequest, Refusal, Takeover, refusal_response
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, Takeover, json_of, refusal_response
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import SwarmError
 
 CLUSTER_PATHS = frozenset({"swarm", "nodes", "services", "tasks", "secrets", "configs"})
 """First parts of the paths that are never sent to the engine."""
+OF_ENGINE = Refusal(404, "this network is the engine's")
 
 
 class Front:
@@ -51,10 +53,8 @@ class Front:
         self._greetings = Greetings(state, engine)
         self._cluster = cache(partial(Routes, routes))
         self._unknown = unknown
-        ask_cluster = WholeNames(self.ask_cluster, engine).ask
-        attached = Attached(ask_cluster, engine)
-        merged = Merged(ask_cluster, engine, self._job, self._clock)
-        volumes = SharedVolumes(self.ask_cluster, engine)
+        attached = Attached(self._ask_unless_engines, engine)
+        merged = Merged(self._ask_unless_engines, engine, self._job, self._clock)
         self._shared = Routes(
             (
                 Route("GET", "/_ping", self._greetings.ping),
@@ -68,9 +68,9 @@ class Front:
                 Route("DELETE", "/networks/{id}", merged.remove_network),
                 Route("POST", "/networks/{id}/connect", attached.change),
                 Route("POST", "/networks/{id}/disconnect", attached.change),
-                Route("GET", "/volumes", volumes.list),
-                Route("POST", "/volumes/create", volumes.create),
-                *[Route(method, "/volumes/{name}", volumes.named) for method in ("GET", "PUT", "DELETE")],
+                Route("GET", "/volumes", merged.volumes),
+                Route("POST", "/volumes/create", merged.create_volume),
+                *[Route(method, "/volumes/{name}", merged.volume) for method in ("GET", "PUT", "DELETE")],
                 Route("POST", "/containers/create", attached.create_container),
                 Route("GET", "/containers/json", attached.containers),
                 Route("GET", "/containers/{id}/json", attached.container),
@@ -105,6 +105,30 @@ class Front:
         """The cluster's own answer."""
         found = self._cluster().find(request)
         return self._unknown if isinstance(found, Refusal) else await _tried(found)
+
+    async def _ask_unless_engines(self, request: HttpRequest) -> Answer:
+        """The same, except that the cluster does not find a network if the engine has one with exactly the given name.
+
+        Clients may name a network by the beginning of its id. As in Docker, a complete name takes precedence: `docker network
+        rm db` removes the engine's network `db`, even if the id of one of the cluster's networks begins with `db`.
+        """
+        parts = request.path.split("/")
+        names_one = request.method != "POST" and parts[1] == "networks" and len(parts) == 3
+        if names_one and await self._is_engines(unquote(parts[2]), request):
+            return OF_ENGINE
+        return await self.ask_cluster(request)
+
+    async def _is_engines(self, name: str, request: HttpRequest) -> bool:
+        path = f"/networks/{quote(name, safe='')}"
+        ours = await self.ask_cluster(evolve(request, method="GET", path=path, query={}))
+        if isinstance(ours, Response):
+            shown = json_of(ours)
+            if name == shown["Id"] or name.casefold() == shown["Name"].casefold():
+                return False
+        elif not isinstance(ours, Refusal) or ours.status != 400:  # 400: the beginning of several ids
+            return False
+        found = await self._engine.get(path)
+        return found is not None and found["Name"] == name and LABEL_NETWORK_NUMBER not in (found.get("Labels") or {})
 
 
 async def _tried(found: Found) -> Answer:

@@ -1,7 +1,8 @@
-"""Answers that are merged from the cluster's and the engine's: `/info`, `/networks` and `/events`.
+"""Answers that are merged from the cluster's and the engine's: `/info`, `/networks`, `/volumes` and `/events`.
 
 The cluster's part is an ordinary answer of the routes, and the only one without an engine. The engine knows the
 cluster's networks as bridges with ids of their own. They are left out, and asking for one shows the cluster's network.
+Volumes that drivers make are the cluster's, all others the engine's.
 """
 
 from __future__ import annotations
@@ -20,9 +21,20 @@ from swarm.actors.engine_api.bridges import BridgeFinder
 from swarm.actors.engine_api.engine import NO_ENGINE, EngineBackend, Got
 from swarm.docker_api.bridges import event_of_cluster
 from swarm.docker_api.filters import read_any_filters
+from swarm.docker_api.volume_json import SPEC
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
 from swarm.http.client import BadAnswer
-from swarm.http.values import JSON_TYPE, Answer, Handler, HttpRequest, Refusal, Response, json_response
+from swarm.http.values import (
+    JSON_TYPE,
+    Answer,
+    Handler,
+    HttpRequest,
+    ReadBody,
+    Refusal,
+    Response,
+    json_of,
+    json_response,
+)
 from swarm.model.ids import is_id
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import SwarmError
@@ -60,6 +72,14 @@ class Merged:
     async def _ask_engine(self, request: HttpRequest) -> Got | Refusal:
         return await self._engine.ask(request.method, await self._engine.target(request))
 
+    async def _ours_or_theirs(self, request: HttpRequest, body: bytes | None = None) -> Answer:
+        """The cluster's answer, or the engine's if the cluster has no such object. `body`: see `hand_over`."""
+        ours = await self._cluster(request if body is None else evolve(request, body=ReadBody(body)))
+        if not isinstance(ours, Refusal) or ours.status not in ABSENT:
+            return ours
+        theirs = await self._engine.hand_over(request, body)
+        return ours if theirs is NO_ENGINE else theirs
+
     async def info(self, request: HttpRequest) -> Answer:
         """The engine's answer, with the cluster's `Swarm` in its place."""
         ours, theirs = await self._cluster(request), await self._ask_engine(request)
@@ -67,7 +87,7 @@ class Merged:
             return ours
         if not isinstance(ours, Response):
             return theirs.response
-        return json_response({**theirs.value, **_value(ours)})
+        return json_response({**theirs.value, **json_of(ours)})
 
     # --- networks --------------------------------------------------------------------------------------------------
     async def networks(self, request: HttpRequest) -> Answer:
@@ -83,7 +103,7 @@ class Merged:
         if theirs.status != 200:
             return theirs.response
         own = [network for network in theirs.value if not _labels(network).get(LABEL_NETWORK_NUMBER)]
-        return json_response([*_value(ours), *own])
+        return json_response([*json_of(ours), *own])
 
     async def _networks_of_worker(self, request: HttpRequest, ours: Answer) -> Answer:
         """The engine's networks. It knows the cluster's by other names, so those are compared here."""
@@ -91,8 +111,7 @@ class Merged:
         others = {
             key: dict.fromkeys(values, True) for key, values in filters.values.items() if key not in SHOWN_OTHERWISE
         }
-        path = request.target.partition("?")[0]
-        theirs = await self._ask_engine(evolve(request, target=f"{path}?{urlencode({'filters': json.dumps(others)})}"))
+        theirs = await self._ask_engine(_with_filters(request, others))
         if isinstance(theirs, Refusal):
             return ours if theirs is NO_ENGINE else theirs
         if theirs.status != 200:
@@ -111,7 +130,7 @@ class Merged:
         """A network of the cluster with its containers on this node, else one of the engine."""
         ours = await self._cluster(request)
         if isinstance(ours, Response):
-            return await self._with_containers(request, _value(ours))
+            return await self._with_containers(request, json_of(ours))
         if not isinstance(ours, Refusal) or ours.status not in ABSENT:
             return ours
         bridge = await self._bridges.one(request, unquote(request.path.rpartition("/")[2]))
@@ -120,7 +139,7 @@ class Merged:
             return (ours if theirs is NO_ENGINE else theirs) if isinstance(theirs, Refusal) else theirs.response
         ours = await self._cluster(evolve(request, path=f"/networks/{quote(bridge.network, safe='')}"))
         if isinstance(ours, Response):
-            return await self._with_containers(request, _value(ours))
+            return await self._with_containers(request, json_of(ours))
         theirs = await self._engine.ask("GET", f"/networks/{bridge.name}")
         if not isinstance(theirs, Got):
             return theirs
@@ -128,9 +147,8 @@ class Merged:
 
     async def _with_containers(self, request: HttpRequest, network: dict[str, Any]) -> Answer:
         bridge = await self._bridges.one(request, network["Id"])
-        theirs = None if bridge is None else await self._engine.ask("GET", f"/networks/{bridge.name}")
-        if isinstance(theirs, Got) and theirs.status == 200:
-            network["Containers"] = theirs.value["Containers"]
+        if bridge is not None and (theirs := await self._engine.get(f"/networks/{bridge.name}")):
+            network["Containers"] = theirs["Containers"]
         return json_response(network)
 
     async def create_network(self, request: HttpRequest) -> Answer:
@@ -142,17 +160,12 @@ class Merged:
     async def remove_network(self, request: HttpRequest) -> Answer:
         """Remove a network of the cluster, else one of the engine. Containers that are no tasks keep it."""
         bridge = await self._bridges.one(request, unquote(request.path.rpartition("/")[2]))
-        found = None if bridge is None else await self._engine.ask("GET", f"/networks/{bridge.name}")
-        if bridge is not None and isinstance(found, Got) and found.status == 200:
-            names = [it["Name"] for it in found.value["Containers"].values()]
+        if bridge is not None and (found := await self._engine.get(f"/networks/{bridge.name}")):
+            names = [it["Name"] for it in found["Containers"].values()]
             if guests := sorted(name for name in names if not is_id(name.rpartition(".")[2])):
                 text = f"network {bridge.network} id {bridge.id} has active endpoints: {', '.join(guests)}"
                 return Refusal(403, f"error while removing network: {text}")
-        ours = await self._cluster(request)
-        if not isinstance(ours, Refusal) or ours.status not in ABSENT:
-            return ours
-        theirs = await self._engine.hand_over(request)
-        return ours if theirs is NO_ENGINE else theirs
+        return await self._ours_or_theirs(request)
 
     async def prune_networks(self, request: HttpRequest) -> Answer:
         """Remove the unused networks of both, but not the bridges of the cluster's that are without tasks at the moment.
@@ -167,23 +180,40 @@ class Merged:
             wanted["label!"] = {LABEL_NETWORK_NUMBER: True}
         elif bridges:
             return BRIDGES_IN_DANGER
-        path = request.target.partition("?")[0]
-        target = await self._engine.target(
-            evolve(request, target=f"{path}?{urlencode({'filters': json.dumps(wanted)})}")
-        )
-        theirs = await self._engine.ask("POST", target)
+        theirs = await self._ask_engine(_with_filters(request, wanted))
         if isinstance(theirs, Got) and theirs.status != 200:
             return theirs.response
         used = []
         for bridge in bridges.values():
-            found = await self._engine.ask("GET", f"/networks/{bridge.name}")
-            if not isinstance(found, Got) or found.status != 200 or found.value["Containers"]:
+            found = await self._engine.get(f"/networks/{bridge.name}")
+            if found is None or found["Containers"]:
                 used.append(bridge.network)
         ours = await self._cluster(evolve(request, query={**request.query, "used": tuple(used)}))
         if not isinstance(ours, Response):
             return theirs.response if isinstance(theirs, Got) else ours
         removed = theirs.value.get("NetworksDeleted") or [] if isinstance(theirs, Got) else []
-        return json_response({"NetworksDeleted": [*_value(ours)["NetworksDeleted"], *removed]})
+        return json_response({"NetworksDeleted": [*json_of(ours)["NetworksDeleted"], *removed]})
+
+    # --- volumes ---------------------------------------------------------------------------------------------------
+    async def volumes(self, request: HttpRequest) -> Answer:
+        """The engine's volumes, then the cluster's."""
+        ours = await self._cluster(request)
+        theirs = await self._engine.ask("GET", await self._engine.target(request))
+        if not isinstance(theirs, Got):
+            return ours if theirs is NO_ENGINE else theirs
+        if theirs.status != 200 or not isinstance(ours, Response):
+            return theirs.response
+        found: dict[str, Any] = theirs.value
+        return json_response({**found, "Volumes": [*(found.get("Volumes") or ()), *json_of(ours)["Volumes"]]})
+
+    async def create_volume(self, request: HttpRequest) -> Answer:
+        """A volume of a driver has a specification of its own."""
+        return await self._engine.create(request, self._cluster, lambda asked: asked.get(SPEC) is not None)
+
+    async def volume(self, request: HttpRequest) -> Answer:
+        """Show, change or remove one."""
+        body = await request.body.read()
+        return body if isinstance(body, Refusal) else await self._ours_or_theirs(request, body)
 
     # --- events ----------------------------------------------------------------------------------------------------
     async def events(self, request: HttpRequest) -> Answer:
@@ -203,7 +233,7 @@ class Merged:
         Jobs read the answers, since a generator cannot own tasks: it may be abandoned between two parts.
         """
         sender, receiver = trio.open_memory_channel[bytes | None](EVENTS_AHEAD)
-        scopes = [self._job(_send_all, theirs, sender), self._job(self._send_ours, request, ours, sender)]
+        scopes = [self._job(_send_last, theirs, sender), self._job(self._send_ours, request, ours, sender)]
         left = 2 if "until" in request.query else 1
         try:
             while left:
@@ -221,24 +251,23 @@ class Merged:
     ) -> None:
         """Send the cluster's events whenever this machine is a manager."""
         while "until" not in request.query:
-            if isinstance(ours, Response):
-                await _send_lines(ours, sender)
+            await _send_lines(ours, sender)
             since = (str(self._clock.now()),)
             await trio.sleep(EVENTS_RETRY_S)
             ours = await self._cluster(evolve(request, query={**request.query, "since": since}))
-        if isinstance(ours, Response):
-            await _send_lines(ours, sender)
-        await sender.send(None)
+        await _send_last(ours, sender)
 
 
-async def _send_all(answer: Response, sender: trio.MemorySendChannel[bytes | None]) -> None:
-    """Send an answer's lines, and None at its end."""
+async def _send_last(answer: Answer, sender: trio.MemorySendChannel[bytes | None]) -> None:
+    """Send the lines of a source's last answer, and None for its end."""
     await _send_lines(answer, sender)
     await sender.send(None)
 
 
-async def _send_lines(answer: Response, sender: trio.MemorySendChannel[bytes | None]) -> None:
-    """Send an answer's lines, each whole."""
+async def _send_lines(answer: Answer, sender: trio.MemorySendChannel[bytes | None]) -> None:
+    """Send an answer's lines, each whole. A refusal has none."""
+    if not isinstance(answer, Response):
+        return
     rest = b""
     if isinstance(answer.body, bytes):
         await sender.send(answer.body)
@@ -262,10 +291,9 @@ def as_overlay(network: dict[str, Any]) -> dict[str, Any]:
     return {**network, "Name": name, "Scope": "swarm", "Driver": "overlay"} if name else network
 
 
-def _value(answer: Response) -> Any:
-    """The JSON value of a complete answer."""
-    assert isinstance(answer.body, bytes), "only events are streams"
-    return json.loads(answer.body)
+def _with_filters(request: HttpRequest, filters: dict[str, dict[str, bool]]) -> HttpRequest:
+    """The request for the engine, with these in place of its query."""
+    return evolve(request, target=f"{request.target.partition('?')[0]}?{urlencode({'filters': json.dumps(filters)})}")
 
 
 def _labels(network: dict[str, Any]) -> dict[str, str]:

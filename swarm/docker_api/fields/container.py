@@ -25,7 +25,7 @@ from swarm.docker_api.fields.kinds import (
     constant,
     unsigned,
 )
-from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section
+from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section, nested
 from swarm.model.rules.containers import TMPFS_MODE_MAX
 from swarm.model.specs import (
     CREATED,
@@ -78,58 +78,39 @@ MOUNT = Section(
         Field("Target", "target", TEXT),
         Field("ReadOnly", "read_only", SWITCH),
         Field("Consistency", "", constant(None, "default", "consistent", "cached", "delegated")),
-        Field(
+        nested(
             "BindOptions",
-            "",
-            Section(
-                (
-                    Field(
-                        "Propagation",
-                        "options",
-                        Words(
-                            frozenset(PROPAGATIONS),
-                            lambda words: words[-1] if words else "",
-                            lambda came: [came.text()] if came.text() else [],
-                        ),
-                    ),
-                    Field("NonRecursive", "options", _word(NONRECURSIVE)),
-                    Field("CreateMountpoint", "options", _word(CREATED)),
-                )
+            Field(
+                "Propagation",
+                "options",
+                Words(
+                    frozenset(PROPAGATIONS),
+                    lambda words: words[-1] if words else "",
+                    lambda came: [came.text()] if came.text() else [],
+                ),
             ),
+            Field("NonRecursive", "options", _word(NONRECURSIVE)),
+            Field("CreateMountpoint", "options", _word(CREATED)),
         ),
-        Field(
+        nested(
             "VolumeOptions",
-            "",
-            Section(
-                (
-                    Field("NoCopy", "options", _word("nocopy")),
-                    Field("Subpath", "subpath", TEXT),
-                    Field("Labels", "labels", MAP),
-                    Field(
-                        "DriverConfig",
-                        "",
-                        Section((Field("Name", "driver", TEXT), Field("Options", "driver_options", MAP))),
-                    ),
-                )
-            ),
+            Field("NoCopy", "options", _word("nocopy")),
+            Field("Subpath", "subpath", TEXT),
+            Field("Labels", "labels", MAP),
+            nested("DriverConfig", Field("Name", "driver", TEXT), Field("Options", "driver_options", MAP)),
         ),
-        Field(
+        nested(
             "TmpfsOptions",
-            "",
-            Section(
-                (
-                    Field("SizeBytes", "tmpfs_size_bytes", NUMBER),
-                    Field("Mode", "tmpfs_mode", unsigned(TMPFS_MODE_MAX)),
-                    Field(
-                        "Options",
-                        "options",
-                        Words(
-                            frozenset(("exec", "noexec")),
-                            lambda words: [[word] for word in words],
-                            lambda came: ["=".join(item.texts()) for item in came.items()],
-                        ),
-                    ),
-                )
+            Field("SizeBytes", "tmpfs_size_bytes", NUMBER),
+            Field("Mode", "tmpfs_mode", unsigned(TMPFS_MODE_MAX)),
+            Field(
+                "Options",
+                "options",
+                Words(
+                    frozenset(("exec", "noexec")),
+                    lambda words: [[word] for word in words],
+                    lambda came: ["=".join(item.texts()) for item in came.items()],
+                ),
             ),
         ),
     ),
@@ -142,11 +123,9 @@ class FileTarget:
     """The name under which a task finds a file. An empty `target` means the file's own name."""
 
     def show(self, value: FileUse, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return value.target or value.name
 
     def read(self, came: Came, present: FileUse, names: NameTranslator) -> FileUse:
-        """See `FieldConverter`."""
         return present if came.text() in ("", self.show(present, names)) else evolve(present, target=came.text())
 
 
@@ -155,19 +134,18 @@ _MODE = Plain(lambda mode: 0o444 if mode is None else mode, lambda came: 0o444 i
 
 def _file_section(kind: FileKind) -> Section:
     noun = kind.value.capitalize()
-    place = Section(
-        (
-            Field("Name", "", FileTarget()),
-            Field("UID", "uid", COUNT_TEXT, always=True),
-            Field("GID", "gid", COUNT_TEXT, always=True),
-            Field("Mode", "mode", _MODE, always=True),
-        )
+    place = nested(
+        "File",
+        Field("Name", "", FileTarget()),
+        Field("UID", "uid", COUNT_TEXT, always=True),
+        Field("GID", "gid", COUNT_TEXT, always=True),
+        Field("Mode", "mode", _MODE, always=True),
     )
     return Section(
         (
             Field(f"{noun}ID", "name", FileId(kind)),
             Field(f"{noun}Name", "name", ShownOnly()),
-            Field("File", "", place),
+            place,
         ),
         first=FileUse(kind, ""),
     )
@@ -181,11 +159,9 @@ class FileReferences:
     items: Items
 
     def show(self, value: tuple[FileUse, ...], names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return self.items.show([use for use in value if use.kind is self.kind], names)
 
     def read(self, came: Came, present: tuple[FileUse, ...], names: NameTranslator) -> tuple[FileUse, ...]:
-        """See `FieldConverter`."""
         before = tuple([use for use in present if use.kind is self.kind])
         after = self.items.read(came, before, names)
         return present if after == before else (*[use for use in present if use.kind is not self.kind], *after)
@@ -227,16 +203,11 @@ CONTAINER = Section(
         Field("OomScoreAdj", "runtime.oom_score_adj", NUMBER),
         Field("Mounts", "runtime.mounts", Items(MOUNT, lambda mount: mount.target)),
         Field("Privileges", "runtime.security_opt", Privileges()),
-        Field(
+        nested(
             "DNSConfig",
-            "",
-            Section(
-                (
-                    Field("Nameservers", "runtime.dns", TEXTS),
-                    Field("Search", "runtime.dns_search", TEXTS),
-                    Field("Options", "runtime.dns_options", TEXTS),
-                )
-            ),
+            Field("Nameservers", "runtime.dns", TEXTS),
+            Field("Search", "runtime.dns_search", TEXTS),
+            Field("Options", "runtime.dns_options", TEXTS),
         ),
         *_COMMON,
     )
@@ -249,7 +220,6 @@ class Runtime:
     """What a task runs. Clients only know containers, so a process is shown as one."""
 
     def show(self, value: TaskSpec, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         match value.runtime:
             case ProcessSpec(command=command):
                 shown = PROCESS_FIELDS.show_all(value, names)
@@ -260,7 +230,6 @@ class Runtime:
         return CONTAINER.show_all(value, names)
 
     def read(self, came: Came, present: TaskSpec, names: NameTranslator) -> TaskSpec:
-        """See `FieldConverter`."""
         fields = came.fields()
         image = fields["Image"].text()
         if came.value is None:

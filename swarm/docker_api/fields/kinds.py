@@ -111,11 +111,9 @@ class Words:
     from_json: Any
 
     def show(self, value: Iterable[str], names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return self.to_json([word for word in value if word in self.known])
 
     def read(self, came: Came, present: tuple[str, ...], names: NameTranslator) -> tuple[str, ...]:
-        """See `FieldConverter`."""
         sent: list[str] = self.from_json(came)
         if came.value is not None and (unknown := [word for word in sent if word not in self.known]):
             came.refuse(f"{unknown[0]} is not one of: {', '.join(sorted(self.known))}")
@@ -147,7 +145,6 @@ class ModeKind:
     """A service's mode: an object with one key."""
 
     def show(self, value: Mode, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         match value:
             case Replicated(replicas=replicas):
                 return {"Replicated": {"Replicas": replicas}}
@@ -159,7 +156,6 @@ class ModeKind:
                 return {"Global": {}}
 
     def read(self, came: Came, present: Mode, names: NameTranslator) -> Mode:
-        """See `FieldConverter`."""
         fields = came.fields()
         fields.refuse_others(_MODES)
         found = [key for key in _MODES if fields[key].value is not None]
@@ -185,11 +181,9 @@ class FileId:
     kind: FileKind
 
     def show(self, value: str, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return names.file_id(self.kind, value)
 
     def read(self, came: Came, present: str, names: NameTranslator) -> str:
-        """See `FieldConverter`."""
         return (
             present if present and came.text() == self.show(present, names) else names.file_name(self.kind, came.text())
         )
@@ -200,11 +194,9 @@ class ShownOnly:
     """A field that repeats another one. Values from clients are ignored."""
 
     def show(self, value: Any, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return value
 
     def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        """See `FieldConverter`."""
         return present
 
 
@@ -299,11 +291,9 @@ class Privileges:
     """The security options that the API has fields for. Any other is not affected."""
 
     def show(self, value: Iterable[str], names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return _show_privileges(value)
 
     def read(self, came: Came, present: tuple[str, ...], names: NameTranslator) -> tuple[str, ...]:
-        """See `FieldConverter`."""
         sent = tuple(_privileges(came))
         if sent == tuple(_privileges(Came(_show_privileges(present)))):
             return present

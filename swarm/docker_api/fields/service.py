@@ -26,7 +26,7 @@ from swarm.docker_api.fields.kinds import (
     duration,
     unsigned,
 )
-from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section
+from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section, nested
 from swarm.model.specs import (
     ContainerSpec,
     GenericResource,
@@ -59,11 +59,9 @@ class NetworkId:
     """The id of a network, for its name."""
 
     def show(self, value: str, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return names.network_id(value)
 
     def read(self, came: Came, present: str, names: NameTranslator) -> str:
-        """See `FieldConverter`."""
         return present if present and came.text() == self.show(present, names) else names.network_name(came.text())
 
 
@@ -78,13 +76,11 @@ class TaskNetworks:
     """The networks of a task. That of the machine is one of them here, and a mode in the spec."""
 
     def show(self, value: TaskSpec, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         if isinstance(value.runtime, ContainerSpec) and value.runtime.network is NetworkMode.HOST:
             return [{"Target": names.network_id(HOST)}]
         return _NETWORKS.show(value.networks, names)
 
     def read(self, came: Came, present: TaskSpec, names: NameTranslator) -> TaskSpec:
-        """See `FieldConverter`."""
         uses = _NETWORKS.read(came, present.networks, names)
         own = {use.name for use in uses} & {HOST, BRIDGE}
         if own and len(uses) > 1:
@@ -105,11 +101,9 @@ class OlderNetworks:
     """The networks in the field that clients before API 1.29 used. It is read, but never shown."""
 
     def show(self, value: TaskSpec, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return None
 
     def read(self, came: Came, present: TaskSpec, names: NameTranslator) -> TaskSpec:
-        """See `FieldConverter`."""
         return present if came.is_empty else TaskNetworks().read(came, present, names)
 
 
@@ -144,16 +138,11 @@ _PLATFORMS = Plain(
 )
 RESOURCES = Section(
     (
-        Field(
+        nested(
             "Limits",
-            "",
-            Section(
-                (
-                    Field("NanoCPUs", "limits.nano_cpus", NUMBER),
-                    Field("MemoryBytes", "limits.memory_bytes", NUMBER),
-                    Field("Pids", "pids_limit", NUMBER),
-                )
-            ),
+            Field("NanoCPUs", "limits.nano_cpus", NUMBER),
+            Field("MemoryBytes", "limits.memory_bytes", NUMBER),
+            Field("Pids", "pids_limit", NUMBER),
         ),
         Field(
             "Reservations",
@@ -228,11 +217,9 @@ class Published:
     node if that is possible."""
 
     def show(self, value: Port, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return str(value.mode)
 
     def read(self, came: Came, present: Port, names: NameTranslator) -> Port:
-        """See `FieldConverter`."""
         mode = choice(PublishMode.INGRESS).from_json(came)
         if mode is present.mode:
             return present
@@ -244,11 +231,9 @@ class ChosenNumber:
     """The number that the author chose. One that the managers chose is shown beside the spec, as in Docker."""
 
     def show(self, value: Port, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return 0 if value.is_assigned else value.published
 
     def read(self, came: Came, present: Port, names: NameTranslator) -> Port:
-        """See `FieldConverter`."""
         number = came.number()
         return present if number == self.show(present, names) else evolve(present, published=number, is_assigned=False)
 

@@ -60,11 +60,9 @@ class Plain:
     from_json: Callable[[Came], Any]
 
     def show(self, value: Any, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return self.to_json(value)
 
     def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        """See `FieldConverter`."""
         sent = self.from_json(came)
         return present if sent == self.from_json(Came(self.to_json(present))) else sent
 
@@ -92,7 +90,6 @@ class Section:
     """The object that a section is merged into if there is no present one; by default `blank`."""
 
     def show(self, value: Any, names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         if value is None or value == self.blank:
             return None
         return self.show_all(value, names)
@@ -107,7 +104,6 @@ class Section:
         return shown
 
     def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        """See `FieldConverter`."""
         if came.value is None and (self.blank is not None or self.first is not None):
             return self.blank if self.show(present, names) else present
         found = present if present is not None else self.first
@@ -121,6 +117,11 @@ class Section:
         return found
 
 
+def nested(key: str, *fields: Field) -> Field:
+    """A JSON object whose fields are attributes of the same object as those beside it."""
+    return Field(key, "", Section(fields))
+
+
 @frozen
 class Items:
     """A tuple of objects as a JSON list. An item is merged into the present one with the same `identity`."""
@@ -129,11 +130,9 @@ class Items:
     identity: Callable[[Any], Any]
 
     def show(self, value: Iterable[Any], names: NameTranslator) -> Json:
-        """See `FieldConverter`."""
         return [self.section.show_all(item, names) for item in value]
 
     def read(self, came: Came, present: Iterable[Any], names: NameTranslator) -> Any:
-        """See `FieldConverter`."""
         known: dict[Any, list[Any]] = {}
         for item in present:
             known.setdefault(self.identity(item), []).append(item)

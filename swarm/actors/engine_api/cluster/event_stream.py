@@ -14,45 +14,35 @@ from swarm.actors.engine_api.cluster.cluster import ClusterClient
 from swarm.docker_api.event_json import PAST_MAX, ApiEvent, api_events
 from swarm.docker_api.filters import Filters, read_any_filters
 from swarm.docker_api.service_json import compact
-from swarm.http.routes import Route
 from swarm.http.values import JSON_TYPE, Answer, HttpRequest, Response
 from swarm.model.ids import Instant
 from swarm.runtime.errors import SwarmError
 
 
-class Events:
-    """The handler."""
+async def events(cluster: ClusterClient, request: HttpRequest) -> Answer:
+    """Past events from the time `since`, if given, then new ones until the client leaves, or until the time
+    `until`."""
+    filters = read_any_filters(request.value("filters"))
+    since, until = read_time(request, "since"), read_time(request, "until")
+    await cluster.view()  # refuses on a worker, before the answer begins
+    return Response(200, (("Content-Type", JSON_TYPE),), _lines(cluster, filters, since, until))
 
-    def __init__(self, cluster: ClusterClient) -> None:
-        self._cluster = cluster
 
-    def routes(self) -> Iterable[Route]:
-        """Its path."""
-        yield Route("GET", "/events", self.events)
-
-    async def events(self, request: HttpRequest) -> Answer:
-        """Past events from the time `since`, if given, then new ones until the client leaves, or until the time
-        `until`."""
-        filters = read_any_filters(request.value("filters"))
-        since, until = read_time(request, "since"), read_time(request, "until")
-        await self._cluster.view()  # refuses on a worker, before the answer begins
-        return Response(200, (("Content-Type", JSON_TYPE),), self._lines(filters, since, until))
-
-    async def _lines(
-        self, filters: Filters, since: Instant | None, until: Instant | None
-    ) -> AsyncGenerator[bytes, None]:
-        manager = self._cluster.manager
-        end = math.inf if until is None else trio.current_time() + until - self._cluster.node.clock.now()
-        journal, last = manager.journal(), manager.journal().newest
-        if since is not None:
-            past = [event for event in journal.since(manager.view(), since) if until is None or event.at <= until]
-            yield _text([*api_events(past)][-PAST_MAX:], filters)
-        try:
-            async with aclosing(new_events(manager.store, manager.journal, last, end)) as items:
-                async for item in items:
-                    yield _text(api_events(item.events), filters)
-        except (SwarmError, trio.EndOfChannel):
-            return  # this node is no longer a manager
+async def _lines(
+    cluster: ClusterClient, filters: Filters, since: Instant | None, until: Instant | None
+) -> AsyncGenerator[bytes, None]:
+    manager = cluster.manager
+    end = math.inf if until is None else trio.current_time() + until - cluster.node.clock.now()
+    journal, last = manager.journal(), manager.journal().newest
+    if since is not None:
+        past = [event for event in journal.since(manager.view(), since) if until is None or event.at <= until]
+        yield _text([*api_events(past)][-PAST_MAX:], filters)
+    try:
+        async with aclosing(new_events(manager.store, manager.journal, last, end)) as items:
+            async for item in items:
+                yield _text(api_events(item.events), filters)
+    except (SwarmError, trio.EndOfChannel):
+        return  # this node is no longer a manager
 
 
 def _text(events: Iterable[ApiEvent], filters: Filters) -> bytes:

@@ -55,7 +55,6 @@ class Logs:
         self._cluster = cluster
 
     def routes(self) -> Iterable[Route]:
-        """Their paths."""
         yield Route("GET", "/services/{id}/logs", self.of_service)
         yield Route("GET", "/tasks/{id}/logs", self.of_task)
 

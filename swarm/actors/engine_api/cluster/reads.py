@@ -11,6 +11,7 @@ from typing import Any
 
 import trio
 
+from swarm.actors.control.lookup import the_cluster
 from swarm.actors.engine_api.cluster.answers import KeptList, listed, switch, text_of
 from swarm.actors.engine_api.cluster.cluster import ClusterClient
 from swarm.actors.unshown import shown
@@ -29,6 +30,7 @@ from swarm.http.values import Answer, HttpRequest, json_response
 from swarm.model.objects import Network, Service, Task
 from swarm.model.spelling import asks_the_same
 from swarm.model.states import FileKind, Membership, TaskState
+from swarm.model.store.view import StoreView
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView
 
@@ -47,7 +49,6 @@ class Reads:
         self._services: KeptList[Service] = KeptList()
 
     def routes(self) -> Iterable[Route]:
-        """Their paths."""
         table = (
             ("/services", self.services),
             ("/services/{id}", self.service),
@@ -98,7 +99,6 @@ class Reads:
         return listed(found, text) if with_status or filters.values else self._services.listed(found, text)
 
     async def service(self, request: HttpRequest) -> Answer:
-        """One service."""
         defaults = switch(request, "insertDefaults")
         directory = await self._directory()
         return json_response(service_json(directory, directory.service(request.parameters["id"]), defaults=defaults))
@@ -123,7 +123,6 @@ class Reads:
         return listed(found, lambda task: task_text(directory, self._texts, task))
 
     async def task(self, request: HttpRequest) -> Answer:
-        """One task."""
         directory = await self._directory()
         return text_of(task_text(directory, self._texts, directory.task(request.parameters["id"])))
 
@@ -147,7 +146,6 @@ class Reads:
         return listed([view.node for view in found.values()], lambda node: compact(_node(found[node.id], tls)))
 
     async def node(self, request: HttpRequest) -> Answer:
-        """One node."""
         node = (await self._directory()).node(request.parameters["id"])
         return json_response(_node(await self._cluster.ask(GetNode(node.id)), self._tls()))
 
@@ -157,7 +155,7 @@ class Reads:
 
     async def swarm(self, request: HttpRequest) -> Answer:
         """The cluster with its join tokens."""
-        return json_response(_cluster(await self._directory(), with_tokens=True))
+        return json_response(cluster_json(the_cluster(await self._cluster.view()), with_tokens=True))
 
     async def info(self, request: HttpRequest) -> Answer:
         """The part `Swarm` of a node's `/info`."""
@@ -174,7 +172,7 @@ class Reads:
         if node.router.me.role is PeerRole.MANAGER:
             shown["ControlAvailable"] = True
             try:
-                shown |= _totals(await self._directory())
+                shown |= _totals(await self._cluster.view())
             except SwarmError as error:  # the node is still in its cluster: clients must not create another
                 shown["Error"] = error.text
         return json_response({"Swarm": shown})
@@ -224,7 +222,6 @@ class _Files:
         return listed(found, lambda file: compact(file_json(file)))
 
     async def one(self, request: HttpRequest) -> Answer:
-        """One of them."""
         directory = ObjectIndex(await self._cluster.view())
         return json_response(file_json(directory.file(self._kind, request.parameters["id"])))
 
@@ -237,22 +234,15 @@ def _node(view: NodeView, tls: dict[str, str]) -> dict[str, Any]:
     return node_json(view.node, tls, view.leader, view.reachable)
 
 
-def _totals(directory: ObjectIndex) -> dict[str, Any]:
+def _totals(view: StoreView) -> dict[str, Any]:
     """The part of `/info` that only managers know."""
-    members = {each.id: each.manager for each in directory.view.nodes() if each.manager is not None}
+    members = {each.id: each.manager for each in view.nodes() if each.manager is not None}
     return {
         "RemoteManagers": [{"NodeID": id, "Addr": member.address} for id, member in members.items()],
-        "Nodes": len(directory.view.nodes()),
+        "Nodes": len(view.nodes()),
         "Managers": len(members),
-        "Cluster": _cluster(directory, with_tokens=False),
+        "Cluster": cluster_json(the_cluster(view), with_tokens=False),
     }
-
-
-def _cluster(directory: ObjectIndex, *, with_tokens: bool) -> dict[str, Any]:
-    cluster = directory.view.cluster
-    if cluster is None:
-        raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; ask again in a moment")
-    return cluster_json(cluster, with_tokens=with_tokens)
 
 
 def _candidates(directory: ObjectIndex, filters: Filters) -> Iterable[Task]:

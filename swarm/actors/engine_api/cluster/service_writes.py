@@ -43,7 +43,6 @@ class ServiceWrites:
         self._cluster = cluster
 
     def routes(self) -> Iterable[Route]:
-        """Their paths."""
         return (
             Route("POST", "/services/create", with_body(self.create)),
             Route("POST", "/services/{id}/update", with_body(self.update)),

@@ -1,4 +1,4 @@
-"""Handles requests about volumes that drivers make. `engine_api/volume_answers.py` adds those of the node's engine."""
+"""Handles requests about volumes that drivers make. `engine_api/merged.py` adds those of the node's engine."""
 
 from __future__ import annotations
 
@@ -27,7 +27,6 @@ class Volumes:
         self._cluster = cluster
 
     def routes(self) -> Iterable[Route]:
-        """Their paths."""
         yield Route("GET", "/volumes", self.list)
         yield Route("POST", "/volumes/create", with_body(self.create))
         yield Route("GET", "/volumes/{name}", self.one)
@@ -57,7 +56,6 @@ class Volumes:
         return json_response({"Volumes": [volume_json(one) for one in found], "Warnings": None})
 
     async def one(self, request: HttpRequest) -> Answer:
-        """One of them."""
         return json_response(volume_json(await self._find(request)))
 
     async def create(self, request: HttpRequest, body: object) -> Answer:
@@ -83,7 +81,6 @@ class Volumes:
         return Response()
 
     async def remove(self, request: HttpRequest) -> Answer:
-        """Have it deleted."""
         volume = await self._find(request)
         with in_words_of_docker(f"remove {volume.id}: volume is in use", ErrorCode.PRECONDITION):
             await self._cluster.ask(RemoveVolumes((volume.id,), is_on(request, "force")))

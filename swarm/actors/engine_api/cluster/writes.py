@@ -8,18 +8,18 @@ from contextlib import suppress
 import trio
 from attrs import evolve
 
+from swarm.actors.control.lookup import the_cluster
 from swarm.actors.engine_api.cluster.answers import is_on, read_version, switch, with_body
 from swarm.actors.engine_api.cluster.cluster import NOT_A_MANAGER, ClusterClient
 from swarm.actors.engine_api.refusals import NO_SWARM, in_words_of_docker
 from swarm.docker_api.came import Came
-from swarm.docker_api.cluster import read_settings
+from swarm.docker_api.cluster import SentRoot, read_root, read_settings
 from swarm.docker_api.directory import ObjectIndex, file_id, network_id
 from swarm.docker_api.entering import read_lone_manager
 from swarm.docker_api.files import read_file
 from swarm.docker_api.filters import read_filters, read_until
 from swarm.docker_api.network_json import gateway_warnings, read_network
 from swarm.docker_api.node_json import read_node
-from swarm.docker_api.roots import SentRoot, read_root
 from swarm.http.routes import Route
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
@@ -40,7 +40,7 @@ REMOVED = Response(204)
 TASKS_GONE_S = 50.0
 """Seconds to wait for the tasks of removed services to leave a network. Clients remove it right after the services, and
 some give up after a minute."""
-LOOK_S = 0.25
+REMOVE_RETRY_S = 0.25
 PART_OF_SWARM = (
     'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join another one.'
 )
@@ -58,7 +58,6 @@ class Writes:
         self._cluster = cluster
 
     def routes(self) -> Iterable[Route]:
-        """Their paths."""
         yield Route("POST", "/networks/create", with_body(self.create_network))
         yield Route("POST", "/networks/prune", self.prune_networks)
         yield Route("DELETE", "/networks/{id}", self.remove_network)
@@ -78,7 +77,6 @@ class Writes:
 
     # --- networks --------------------------------------------------------------------------------------------------
     async def create_network(self, request: HttpRequest, body: object) -> Answer:
-        """Create a network."""
         wanted = CreateNetwork.of(read_network(body))
         with in_words_of_docker(f"network with name {brief(wanted.name)} already exists", ErrorCode.EXISTS):
             created = await self._cluster.ask(wanted)
@@ -123,7 +121,7 @@ class Writes:
                     if any(network_key(use.name) == network.id for use in service.spec.task.networks):
                         text = f"network {network_id(network)} is in use by service {service.id}: {error.text}"
                         raise SwarmError(error.code, text, error.details) from None
-            await trio.sleep(LOOK_S)
+            await trio.sleep(REMOVE_RETRY_S)
 
     # --- nodes -----------------------------------------------------------------------------------------------------
     async def update_node(self, request: HttpRequest, body: object) -> Answer:
@@ -140,7 +138,6 @@ class Writes:
         return Response()
 
     async def remove_node(self, request: HttpRequest) -> Answer:
-        """Remove a node."""
         node = ObjectIndex(await self._cluster.view()).node(request.parameters["id"])
         text = f"node {node.id} is not down and can't be removed"
         if node.manager is not None:
@@ -155,10 +152,7 @@ class Writes:
     # --- the cluster -----------------------------------------------------------------------------------------------
     async def update_swarm(self, request: HttpRequest, body: object) -> Answer:
         """Change the cluster's settings, or replace its join tokens or its root certificate."""
-        directory = ObjectIndex(await self._cluster.view())
-        cluster = directory.view.cluster
-        if cluster is None:
-            raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; ask again in a moment")
+        cluster = the_cluster(await self._cluster.view())
         sent, version = Came(body), read_version(request, "swarm")
         await _change(self._cluster, cluster, read_settings(sent, cluster.settings), read_root(sent), version)
         for role in Role:
@@ -244,7 +238,6 @@ class _FileWrites:
         self._kind = kind
 
     async def create(self, request: HttpRequest, body: object) -> Answer:
-        """Create a secret or config."""
         sent = read_file(body)
         with in_words_of_docker(f"{self._kind} {brief(sent.name)} already exists", ErrorCode.EXISTS):
             data = sent.data or b""
@@ -269,7 +262,6 @@ class _FileWrites:
         return Response()
 
     async def remove(self, request: HttpRequest) -> Answer:
-        """Remove a secret or config."""
         view = await self._cluster.view()
         file = ObjectIndex(view).file(self._kind, request.parameters["id"])
         users = [

@@ -15,9 +15,9 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.context import ManagerContext, NodeContext
-from swarm.actors.engine_api.cluster.routes import cluster_routes
+from swarm.actors.engine_api.cluster.cluster import STARTING
 from swarm.actors.engine_api.elsewhere import Elsewhere
-from swarm.actors.engine_api.engine_api import DockerApi
+from swarm.actors.engine_api.engine_api import DockerApi, cluster_routes
 from swarm.actors.engine_api.front import Front
 from swarm.ca.identity import Peer, PeerRole
 from swarm.http.server import Server
@@ -59,7 +59,7 @@ class DockerDoor(Actor):
     def connect(self, request: ConnectDocker, turn: StreamTurn[ProgramOutput]) -> None:
         """Serve a connection, until either side ends it."""
         if self._find_manager() is None:
-            raise SwarmError(ErrorCode.UNAVAILABLE, "this manager is still starting: repeat the request in a moment")
+            raise SwarmError(ErrorCode.UNAVAILABLE, STARTING)
         turn.sink.on_close(self.job(self._serve, request.session, turn.caller, turn.sink, name="docker").cancel)
 
     async def _serve(self, session: str, caller: Caller, sink: Sink[ProgramOutput]) -> None:

@@ -29,7 +29,7 @@ from swarm.docker_api.containers import containers
 from swarm.docker_api.filters import read_filters
 from swarm.executors.programs import Copy, Program
 from swarm.http.client import BadAnswer, read
-from swarm.http.values import Answer, HttpRequest, ReadBody, Refusal, Response, json_response
+from swarm.http.values import Answer, HttpRequest, ReadBody, Refusal, Response, json_of, json_response
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task
 from swarm.model.people import Access, Person, owns
@@ -50,13 +50,11 @@ class Programs:
     _owners: OrderedDict[str, str] = field(factory=OrderedDict)
 
     def own(self, program: str, person: Person) -> None:
-        """Remember it."""
         self._owners[program] = person.name
         if len(self._owners) > PROGRAMS_MAX:
             self._owners.popitem(last=False)
 
     def is_of(self, program: str, person: Person) -> bool:
-        """Whether this person has made it."""
         return self._owners.get(program) == person.name
 
 
@@ -138,8 +136,7 @@ class PersonsFront:
         permit(await elsewhere.cluster.view(), person, RunProgram(task.id, program, ""))
         made = await elsewhere.make_program(evolve(request, body=ReadBody(body)), task.node_id)
         if isinstance(made, Response) and made.status < 300:
-            assert isinstance(made.body, bytes), "it was read to learn the id"
-            self.programs.own(json.loads(made.body)["Id"], person)
+            self.programs.own(json_of(made)["Id"], person)
             self.note(task.id, told(command))
         return made
 
