@@ -10,7 +10,8 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from enum import IntEnum
+from contextlib import contextmanager
+from enum import Enum, IntEnum
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
@@ -18,16 +19,20 @@ from attrs import evolve, frozen
 
 from swarm.commands import output
 from swarm.commands.reading import SECRET_BYTES_MAX, read_at_most, why_unreadable
+from swarm.model.durations import duration_s
 from swarm.ports.storage.home import HERE, SCHEME, chosen_context
 from swarm.ports.storage.paths import ROOT_STATE_DIR, SOCKET_NAME, default_state_dir
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
 
+E = TypeVar("E", bound=Enum)
 R = TypeVar("R")
 T = TypeVar("T")
 
 ASK_TIMEOUT_S = 30.0
 """Seconds that a call waits for a leader: longer than any election, short enough for a person."""
+CONFLICT_RETRIES = 5
+"""How often to try a change when another client changes the same object at the same moment."""
 
 
 class ExitCode(IntEnum):
@@ -71,37 +76,46 @@ class Context:
         """Whether the format is a template with columns, which lists accept."""
         return "{{" in self.format
 
-    def show(self, objects: Any, ids: Iterable[str], as_text: Callable[[], None]) -> None:
+    def show(self, objects: Any, ids: Iterable[str], as_text: Callable[[], None] | None = None) -> None:
         """Print what was asked for: only IDs with `-q`, JSON with `--format json` (both: the IDs as JSON), otherwise
-        text."""
+        text, which is the IDs unless `as_text` prints another."""
         if self.quiet and self.json:
             output.print_json(list(ids))
-        elif self.quiet:
-            output.print_lines(ids)
         elif self.json:
             output.print_json(objects)
+        elif self.quiet or as_text is None:
+            output.print_lines(ids)
         else:
             as_text()
 
     def ask(self, request: Request[R], timeout_s: float = ASK_TIMEOUT_S) -> R:
         """The daemon's answer; a refusal ends the command with its text and exit code."""
-        try:
+        with failing_if_refused():
             return self.ask_quietly(request, timeout_s)
-        except SwarmError as error:
-            fail(error)
 
     def ask_quietly(self, request: Request[R], timeout_s: float) -> R:
         """The daemon's answer. A refusal is raised, for answers that the command can do without."""
         from swarm.wire.client import LocalClient
 
         with LocalClient(self.socket) as client:
-            return client.ask(self.explained(request), timeout_s=timeout_s)
+            return client.ask(self._explained(request), timeout_s=timeout_s)
+
+    def change(self, based_on_latest: Callable[[], Request[R]]) -> R:
+        """The answer to a request that is made of what was just read. Makes it again if another client has written in
+        between."""
+        for _ in range(CONFLICT_RETRIES - 1):
+            try:
+                return self.ask_quietly(based_on_latest(), ASK_TIMEOUT_S)
+            except SwarmError as error:
+                if error.code is not ErrorCode.OUT_OF_DATE:
+                    fail(error)
+        return self.ask(based_on_latest())
 
     def saying(self, message: str) -> Context:
         """The same with the author's reason."""
         return evolve(self, message=message)
 
-    def explained(self, request: Request[R]) -> Request[R]:
+    def _explained(self, request: Request[R]) -> Request[R]:
         """The request with the author's reason, if it has room for one."""
         return evolve(request, message=self.message) if self.message and hasattr(request, "message") else request  # type: ignore[call-arg]
 
@@ -133,10 +147,8 @@ def _elsewhere() -> str:
     name = chosen_context()
     if name == HERE:
         return ""
-    try:
+    with failing_if_refused():
         keep_valid(name)
-    except SwarmError as error:
-        fail(error)
     return SCHEME + name
 
 
@@ -181,9 +193,33 @@ def typed_name(what: str, text: str | None) -> str:
     return text or ""
 
 
+def typed_duration_s(flag: str, text: str) -> float:
+    """The seconds that were typed after a flag. Anything but a duration ends the command."""
+    with checking_usage(flag):
+        return duration_s(text)
+
+
+def typed_choice(flag: str, choices: type[E], text: str, *, any_case: bool = False) -> E:
+    """The member of an enum that was typed after a flag. Another word ends the command with a list of all."""
+    known = {one.value if isinstance(one.value, str) else one.name.lower(): one for one in choices}
+    word = text.lower() if any_case else text
+    if word not in known:
+        usage(f"{flag} {text!r} is not known: {', '.join(known)}")
+    return known[word]
+
+
 def fail(error: SwarmError) -> NoReturn:
     """End the command with a refusal's text, its hint and its exit code."""
     stop(error.text, exit_of(error), error.details.get("hint", "") or _hint_at_roots_node(error))
+
+
+@contextmanager
+def failing_if_refused() -> Iterator[None]:
+    """A `SwarmError` in the block ends the command, as `fail` does."""
+    try:
+        yield
+    except SwarmError as error:
+        fail(error)
 
 
 def _hint_at_roots_node(error: SwarmError) -> str:
@@ -219,6 +255,15 @@ def usage(error: Exception | str) -> NoReturn:
     stop(str(error), ExitCode.USAGE)
 
 
+@contextmanager
+def checking_usage(flag: str = "") -> Iterator[None]:
+    """A `ValueError` in the block ends the command as a usage error, behind the flag's name if one is given."""
+    try:
+        yield
+    except ValueError as error:
+        usage(f"{flag}: {error}" if flag else error)
+
+
 def read_secret(text: str | None, environment: str, flag: str) -> str | None:
     """A secret from the environment, `-` (standard input), `@FILE`, or as text, which gets a warning.
 
@@ -244,8 +289,3 @@ def read_secret(text: str | None, environment: str, flag: str) -> str | None:
     if not found:
         usage(f"{flag} {text}: it is empty")
     return found
-
-
-def typed(values: dict[str, Any]) -> dict[str, Any]:
-    """Only the options that were given."""
-    return {key: value for key, value in values.items() if value is not None}

@@ -17,7 +17,7 @@ import trio
 from attrs import define, field
 
 from swarm.commands import output
-from swarm.commands.context import ExitCode, fail, keep_valid, stop
+from swarm.commands.context import ExitCode, fail, failing_if_refused, keep_valid, stop
 from swarm.http.server import Server
 from swarm.http.values import Answer, HttpRequest, Refusal, refusal_response
 from swarm.ports import threads
@@ -46,10 +46,8 @@ def serve(path: str | None, command: Sequence[str]) -> None:
         text = "commands go to this machine's own node, which serves Docker's API itself: docker.sock in its state directory"
         hint = "for a cluster elsewhere: swarm login HOST:PORT TOKEN, or swarm context use NAME"
         stop(text, ExitCode.FAILED, hint)
-    try:
+    with failing_if_refused():
         login = logins.load(context)
-    except SwarmError as error:
-        fail(error)
     told = f"Docker's API of {context}, with the rights of {login.user}; Ctrl-C ends it"
     try:
         with _place(path, context, has_command=bool(command)) as place:

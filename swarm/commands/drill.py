@@ -8,8 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import typer
 
 from swarm.commands import output, what_if
-from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, fail, is_unreachable, stop, usage
-from swarm.commands.parse import duration_s
+from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, fail, is_unreachable, stop, typed_duration_s, usage
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.states import NodeState, Protocol, PublishMode, Role
@@ -43,7 +42,7 @@ def run(context: Context, kind: str, who: str, lasts: str | None, is_sure: bool)
     request = Foresee(lost=(target.id,))
     foreseen = context.ask(request, timeout_s=what_if.FORESEEN_S)
     last = max((task.after_s for task in foreseen.tasks if task.to), default=0.0)
-    seconds = max(STILL_S_MIN, math.ceil(last + STARTS_S)) if lasts is None else _seconds(lasts)
+    seconds = max(STILL_S_MIN, math.ceil(last + STARTS_S)) if lasts is None else typed_duration_s("--for", lasts)
     context.ask(StartDrill(target.id, seconds, is_tried=True))
     if context.json and not is_sure:
         usage("with --format json there is no question: add --yes")
@@ -75,13 +74,6 @@ def _target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind: str, w
         more = " beside the leader" if kind == "manager" else ""
         fail(SwarmError(ErrorCode.PRECONDITION, what + more, {"hint": "swarm node ls shows the nodes"}))
     return max(fitting, key=lambda view: (view.tasks, view.node.id)).node
-
-
-def _seconds(text: str) -> float:
-    try:
-        return duration_s(text)
-    except ValueError as error:
-        usage(f"--for: {error}")
 
 
 # --- published ports ---------------------------------------------------------------------------------------------------

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.commands import output
-from swarm.commands.context import Context, usage
+from swarm.commands.context import Context, checking_usage, typed_choice, usage
 from swarm.commands.parse import key_value, size_bytes
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.specs import DriverVolumeSpec, Topology
 from swarm.model.states import Availability, Sharing, VolumeScope
 from swarm.wire.messages.driver_volumes import CreateDriverVolume, UpdateDriverVolume
-
-E = TypeVar("E", Availability, Sharing, VolumeScope)
 
 
 def is_of_driver(driver: str | None, own: Mapping[str, object], is_local: bool) -> bool:
@@ -29,14 +27,14 @@ def is_of_driver(driver: str | None, own: Mapping[str, object], is_local: bool) 
 def create(context: Context, name: str, driver: str, own: Mapping[str, Any]) -> None:
     """Declare a volume."""
     given = {key: value for key, value in own.items() if value is not None}
-    try:
+    with checking_usage():
         spec = DriverVolumeSpec(
             name,
             driver,
             size_bytes=size_bytes(given.get("size", "0")),
             size_bytes_max=size_bytes(given.get("max_size", "0")),
-            scope=choice(VolumeScope, given.get("scope", "single"), "--scope"),
-            sharing=choice(Sharing, given.get("sharing", "onewriter"), "--sharing"),
+            scope=typed_choice("--scope", VolumeScope, given.get("scope", "single")),
+            sharing=typed_choice("--sharing", Sharing, given.get("sharing", "onewriter")),
             options=dict(key_value(one, "--opt") for one in given.get("opt", ())),
             secrets=dict(key_value(one, "--secret") for one in given.get("secret", ())),
             required=tuple(map(topology, given.get("topology_required", ()))),
@@ -44,18 +42,8 @@ def create(context: Context, name: str, driver: str, own: Mapping[str, Any]) -> 
             handle=given.get("handle", ""),
             group=given.get("group", ""),
         )
-    except ValueError as error:
-        usage(str(error))
     view = context.ask(CreateDriverVolume(spec))
     context.show(view, [name], lambda: output.print_lines([f"{name} is {view.homes[0]}"]))
-
-
-def choice(kind: type[E], text: str, what: str) -> E:
-    """One of an enum's values. `ValueError` lists them."""
-    by_text = {str(one.value if isinstance(one.value, str) else one.name).lower(): one for one in kind}
-    if text not in by_text:
-        raise ValueError(f"{what} {text!r} is not known: {', '.join(by_text)}")
-    return by_text[text]
 
 
 def topology(text: str) -> Topology:
@@ -82,9 +70,6 @@ def update(context: Context, name: str, availability: str, is_local: bool) -> No
     """Say whether tasks may use a volume."""
     if is_local:
         usage("--availability is for volumes of drivers, the other options for those on the nodes' own disks")
-    try:
-        chosen = choice(Availability, availability, "--availability")
-    except ValueError as error:
-        usage(str(error))
+    chosen = typed_choice("--availability", Availability, availability)
     view = context.ask(UpdateDriverVolume(name, chosen))
     context.show(view, [name], lambda: output.print_lines([f"{name} is {chosen.name.lower()}"]))

@@ -13,7 +13,7 @@ from enum import StrEnum
 from attrs import evolve, frozen
 
 from swarm.commands import output
-from swarm.commands.context import Context, ExitCode, fail, usage
+from swarm.commands.context import Context, ExitCode, checking_usage, fail, usage
 from swarm.commands.listing import filtered
 from swarm.commands.parse import duration_s
 from swarm.model.ids import Instant
@@ -56,11 +56,9 @@ def events(context: Context, wanted: EventsQuery, now: float) -> None:
     """Show events until Ctrl-C, or until the time `--until`."""
     request = _request(wanted, now)
     program = _words(wanted.program)
-    try:
+    with checking_usage():
         filtered((), context.filters, KEYS)
         _check_values(context.filters)
-    except ValueError as error:
-        usage(error)
     try:
         for event in _followed(context, request):
             if not filtered((event,), context.filters, KEYS):
@@ -88,14 +86,12 @@ def _check_values(filters: Iterable[str]) -> None:
 def _request(wanted: EventsQuery, now: float) -> FollowEvents:
     if wanted.after is not None and wanted.since is not None:
         usage("--after and --since both say where to begin: leave one of them out")
-    try:
+    with checking_usage():
         since, until = span_of("--since", wanted.since, wanted.until, now)
         if wanted.after is None:
             return FollowEvents(since=since, until=until)
         index, number = _position(wanted.after)
         return FollowEvents(after_index=index, after_number=number, until=until)
-    except ValueError as error:
-        usage(error)
 
 
 def span_of(flag: str, since: str | None, until: str | None, now: float) -> tuple[Instant | None, Instant | None]:

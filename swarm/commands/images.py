@@ -55,7 +55,7 @@ def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: Wa
     """Offer images of this machine, and wait until the nodes have them."""
     offered = {offer(context, image, is_told=False).digest: image for image in images}
     wanted = {digest: context.ask(SpreadImage(digest, tuple(nodes))) for digest in offered}
-    context.show([*offered], [*offered], lambda: output.print_lines(offered))
+    context.show([*offered], offered)
     output.deliver()
     if not wait.detach:
         _wait_for(context, offered, wanted, wait.begun())

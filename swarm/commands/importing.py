@@ -13,7 +13,7 @@ from typing import Any
 from attrs import frozen
 
 from swarm.commands import output
-from swarm.commands.context import Context, ExitCode, fail
+from swarm.commands.context import Context, ExitCode, fail, failing_if_refused
 from swarm.commands.docker_swarm import TIMEOUT_S, OldSwarm
 from swarm.commands.progress import Wait, wait_for_service
 from swarm.docker_api.moving import Moved, Unmoved, at_its_data, grace_s, held, moved, notes, stop_command
@@ -52,10 +52,8 @@ def import_docker(
 ) -> None:
     """Take over the named services, or all. With `is_move`, each ends there before it begins here."""
     old = OldSwarm(host or _engine_behind(context.socket))
-    try:
+    with failing_if_refused():
         found = moved(old.read())
-    except SwarmError as error:
-        fail(error)
     known = {each.spec.name if isinstance(each, Moved) else each.name: each for each in found}
     unknown = [name for name in names if name not in known]
     if unknown:

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 from attrs import field, frozen
 
 from swarm.commands import output
-from swarm.commands.context import Context, usage
+from swarm.commands.context import Context, checking_usage
 
 V = TypeVar("V")
 
@@ -41,7 +41,7 @@ class Listing(Generic[V]):
 
 def show(context: Context, views: Iterable[V], listing: Listing[V]) -> None:
     """Print the list in the requested format; an unknown column or filter ends the command."""
-    try:
+    with checking_usage():
         found = filtered(views, context.filters, listing.keys)
         if context.is_template and not context.quiet:
             hidden = [key for key in listing.keys if key.upper() not in listing.header and key.isidentifier()]
@@ -52,8 +52,6 @@ def show(context: Context, views: Iterable[V], listing: Listing[V]) -> None:
             ]
             _print(context.format, (*listing.header, *map(str.upper, hidden)), rows)
             return
-    except ValueError as error:
-        usage(error)
     context.show(
         found,
         [listing.id_of(view) for view in found],

@@ -8,14 +8,14 @@ import trio
 
 from swarm.actors.identity.login import log_in
 from swarm.commands import output
-from swarm.commands.context import Context, fail, usage
+from swarm.commands.context import Context, fail, failing_if_refused, usage
+from swarm.commands.people import may
 from swarm.model.quote import quoted
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import logins
 from swarm.ports.storage.home import HERE, SCHEME, chosen_context
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.client import LocalClient
 from swarm.wire.messages.people import WhoAmI
 
 ASK_S = 10.0
@@ -37,12 +37,10 @@ def login(address: str, token: str, name: str | None) -> None:
     async def ask() -> logins.Login:
         return await log_in(chosen, address, token, clock=clock, entropy=entropy)
 
-    try:
+    with failing_if_refused():
         made = trio.run(ask)
         logins.save(made)
         logins.choose(chosen)
-    except SwarmError as error:
-        fail(error)
     output.print_lines(
         [f"logged in as {made.user}; commands go to {chosen} now (swarm context use {HERE}: to this machine's node)"]
     )
@@ -63,19 +61,15 @@ def list_contexts(context: Context) -> None:
 
 def use(name: str) -> None:
     """Have commands go to this cluster."""
-    try:
+    with failing_if_refused():
         logins.choose(name)
-    except SwarmError as error:
-        fail(error)
     output.print_lines([name])
 
 
 def remove(names: Sequence[str]) -> None:
     """Forget clusters on this machine. The user stays."""
-    try:
+    with failing_if_refused():
         logins.remove(names)
-    except SwarmError as error:
-        fail(error)
     output.print_lines(names)
 
 
@@ -85,11 +79,5 @@ def who_am_i(context: Context) -> None:
         fail(
             SwarmError(ErrorCode.PRECONDITION, "commands go to this machine's own node, whose users may do everything")
         )
-    with LocalClient(context.socket) as client:
-        try:
-            me = client.ask(WhoAmI(), timeout_s=ASK_S)
-        except SwarmError as error:
-            fail(error)
-    from swarm.commands.people import may
-
+    me = context.ask(WhoAmI(), ASK_S)
     context.show(me, [me.name], lambda: output.print_fields([("User", me.name), ("May", may(me))]))

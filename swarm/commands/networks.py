@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from swarm.commands import listing, output
-from swarm.commands.context import Context, usage
+from swarm.commands.context import Context, checking_usage, usage
 from swarm.commands.listing import Listing
 from swarm.commands.parse import key_value
 from swarm.model.addresses.networks_ipv6 import by_family
@@ -39,17 +39,15 @@ def create(
     """Create a network."""
     if "" in subnets:
         usage("--subnet is empty: write --subnet 10.8.0.0/16, or leave it out for a free one")
-    try:
+    with checking_usage():
         wanted = dict(key_value(text, "--label") for text in labels)
         is_encrypted = _is_encrypted(options)
         subnet, subnet_ipv6 = by_family(subnets)
-    except ValueError as error:
-        usage(error)
     request = CreateNetwork(name, subnet, wanted, is_internal, mtu, is_encrypted, is_attachable, has_ipv6, subnet_ipv6)
     created = context.ask(request)
     for warning in created.warnings:
         output.note(f"warning: {warning}")
-    context.show(created.network, [created.network.name], lambda: output.print_lines([created.network.name]))
+    context.show(created.network, [created.network.name])
 
 
 def _is_encrypted(options: Sequence[str]) -> bool:
@@ -64,7 +62,7 @@ def remove(context: Context, names: Sequence[str]) -> None:
     """Remove networks: all that are named, or none."""
     networks = context.ask(RemoveNetworks(tuple(names)))
     gone = [network.name for network in networks]
-    context.show(networks, gone, lambda: output.print_lines(gone))
+    context.show(networks, gone)
 
 
 def list_networks(context: Context, stale: bool, now: float) -> None:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from enum import Enum
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
 from swarm.actors.control.tables import NODES_HEADER, manager_text, node_notes, node_row
 from swarm.commands import listing, output, parse
-from swarm.commands.context import Context, fail, stop, usage
+from swarm.commands.context import Context, checking_usage, stop, typed_choice, usage
 from swarm.commands.listing import Listing
 from swarm.commands.services.task_table import print_tasks
 from swarm.commands.volumes import with_copies
@@ -20,8 +19,6 @@ from swarm.model.powers import refusals
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, Role
 from swarm.plan.nodes.offers import lacking
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import (
     GetNode,
     ListNodes,
@@ -35,10 +32,6 @@ from swarm.wire.messages.node import GetNodeStatus
 
 if TYPE_CHECKING:
     from swarm.commands.progress import Wait
-
-E = TypeVar("E", bound=Enum)
-
-CONFLICT_RETRIES = 5
 
 
 def list_nodes(context: Context, stale: bool) -> None:
@@ -187,13 +180,13 @@ def update(
     refuse: str | None = None,
 ) -> None:
     """Change the labels, availability or role of a node, or what its tasks may not do."""
-    try:
+    with checking_usage():
         added = dict(parse.key_value(text, "--label-add") for text in label_add)
-        wanted_availability = _member("--availability", Availability, availability)
-        wanted_role = _member("--role", Role, role)
+        wanted_availability = (
+            None if availability is None else typed_choice("--availability", Availability, availability, any_case=True)
+        )
+        wanted_role = None if role is None else typed_choice("--role", Role, role, any_case=True)
         refuses = None if refuse is None else refusals(refuse)
-    except ValueError as error:
-        usage(error)
     if not (added or label_rm or availability or role) and refuses is None:
         usage("nothing to change: give --label-add, --label-rm, --availability, --role or --refuse")
     tell_label_problems(added)
@@ -226,28 +219,12 @@ def tell_label_problems(labels: Mapping[str, str]) -> None:
 def change(context: Context, name: str, changed: Callable[[NodeSpec], NodeSpec]) -> NodeView:
     """Read a node, change its spec and write it back; retries when the node was changed in between."""
     who = _self(context, name)
-    try:
-        with LocalClient(context.socket) as client:
-            for attempt in range(CONFLICT_RETRIES):
-                node = client.ask(GetNode(who), timeout_s=30).node
-                try:
-                    return client.ask(UpdateNode(node.id, node.version, changed(node.spec)), timeout_s=30)
-                except SwarmError as error:
-                    if error.code is not ErrorCode.OUT_OF_DATE or attempt == CONFLICT_RETRIES - 1:
-                        raise
-    except SwarmError as error:
-        fail(error)
-    raise AssertionError("the loop returns or raises")
 
+    def request() -> UpdateNode:
+        node = context.ask(GetNode(who)).node
+        return UpdateNode(node.id, node.version, changed(node.spec))
 
-def _member(flag: str, choices: type[E], text: str | None) -> E | None:
-    """The enum member that was typed, or None when the option was not given."""
-    if text is None:
-        return None
-    known = {choice.name.lower(): choice for choice in choices}
-    if text.lower() not in known:
-        raise ValueError(f"{flag} {text!r} is not known: {', '.join(known)}")
-    return known[text.lower()]
+    return context.change(request)
 
 
 def remove(context: Context, names: Sequence[str], force: bool, now: float) -> None:

@@ -6,19 +6,15 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarm.commands import listing, output
-from swarm.commands.context import Context, usage
+from swarm.commands.context import Context, typed_choice, typed_duration_s, usage
 from swarm.commands.listing import Listing
-from swarm.commands.parse import duration_s
 from swarm.model.people import Access
 from swarm.wire.messages.people import Invitation, ListPeople, PersonView, RemovePeople, WritePerson
 
 
 def access_of(text: str | None) -> Access | None:
     """The role that was typed; None when none was."""
-    known = {access.name.lower(): access for access in Access}
-    if text is not None and text.lower() not in known:
-        usage(f"--role {text!r} is not known: {', '.join(known)}")
-    return None if text is None else known[text.lower()]
+    return None if text is None else typed_choice("--role", Access, text, any_case=True)
 
 
 def add(
@@ -28,7 +24,9 @@ def add(
     access = access_of(role)
     if access is None:
         access = Access.DEPLOYER if stacks else Access.VIEWER
-    request = WritePerson(name, access, tuple(stacks or ()), bool(has_power), expires_s=_expires_s(expires))
+    request = WritePerson(
+        name, access, tuple(stacks or ()), bool(has_power), expires_s=typed_duration_s("--expires", expires)
+    )
     _show(context, context.ask(request), expires)
 
 
@@ -46,7 +44,7 @@ def update(context: Context, name: str, role: str | None, stacks: Sequence[str] 
 
 def invite(context: Context, name: str, revoke: bool, expires: str) -> None:
     """Print a line that logs in another machine of a user."""
-    request = WritePerson(name, is_new=False, expires_s=_expires_s(expires), revokes=revoke)
+    request = WritePerson(name, is_new=False, expires_s=typed_duration_s("--expires", expires), revokes=revoke)
     _show(context, context.ask(request), expires)
 
 
@@ -72,7 +70,7 @@ def list_people(context: Context, now: float) -> None:
 def remove(context: Context, names: Sequence[str]) -> None:
     """Remove users. Their logins end at once."""
     gone = [person.name for person in context.ask(RemovePeople(tuple(names)))]
-    context.show(gone, gone, lambda: output.print_lines(gone))
+    context.show(gone, gone)
 
 
 def may(person: PersonView) -> str:
@@ -83,13 +81,6 @@ def may(person: PersonView) -> str:
         return "read what runs, and its logs (viewer)"
     power = ", also with power over nodes" if person.has_power else ""
     return f"change {', '.join(person.stacks)}{power}, and read the rest (deployer)"
-
-
-def _expires_s(text: str) -> float:
-    try:
-        return duration_s(text)
-    except ValueError as error:
-        usage(f"--expires: {error}")
 
 
 def _show(context: Context, made: Invitation, expires: str) -> None:

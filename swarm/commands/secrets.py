@@ -13,7 +13,7 @@ from getpass import getpass
 from pathlib import Path
 
 from swarm.commands import listing, output
-from swarm.commands.context import Context, ExitCode, stop, usage
+from swarm.commands.context import Context, ExitCode, checking_usage, stop, usage
 from swarm.commands.listing import Listing
 from swarm.commands.parse import key_value
 from swarm.commands.progress import Wait, wait_for_services
@@ -50,7 +50,7 @@ def create(
         usage(f"secret {name} needs either FILE or --driver: FILE is a path, or - for standard input")
     data = b"" if file is None else _content(kind, name, file)
     view = context.ask(CreateFile(kind, name, data, wanted, template, driver))
-    context.show(view, [view.name], lambda: output.print_lines([view.name]))
+    context.show(view, [view.name])
 
 
 def update(
@@ -69,7 +69,7 @@ def update(
     data = None if file is None else _content(kind, name, file)
     written = context.ask(UpdateFile(kind, name, data, labels, tuple(removed)))
     view = written.file
-    context.show(view, [view.name], lambda: output.print_lines([view.name]))
+    context.show(view, [view.name])
     output.deliver()  # what was written is printed before the wait
     if not context.quiet:
         output.note(_outcome(written))
@@ -94,14 +94,12 @@ def remove(context: Context, kind: FileKind, names: Sequence[str]) -> None:
     """Remove secrets or configs with all their versions: all that are named, or none."""
     views = context.ask(RemoveFiles(kind, tuple(names)))
     gone = [view.name for view in views]
-    context.show(views, gone, lambda: output.print_lines(gone))
+    context.show(views, gone)
 
 
 def _labels(flag: str, texts: Iterable[str]) -> dict[str, str]:
-    try:
+    with checking_usage():
         return dict(key_value(text, flag) for text in texts)
-    except ValueError as error:
-        usage(error)
 
 
 def _content(kind: FileKind, name: str, file: str) -> bytes:

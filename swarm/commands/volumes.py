@@ -8,9 +8,8 @@ from functools import partial
 from attrs import frozen
 
 from swarm.commands import driver_volumes, listing, output
-from swarm.commands.context import Context, ExitCode, stop, usage
+from swarm.commands.context import Context, ExitCode, stop, typed_choice, typed_duration_s, usage
 from swarm.commands.listing import Listing
-from swarm.commands.parse import duration_s
 from swarm.commands.progress import Wait
 from swarm.model.copies import OnLoss
 from swarm.ports.clock import pause
@@ -123,7 +122,12 @@ class Wishes:
 
 def update(context: Context, name: str, wishes: Wishes, *, may_create: bool = False) -> None:
     """Say where a volume's data are, and how it is copied."""
-    copies = wishes.copies, _every_s(wishes.copy_every), _on_loss(wishes.on_loss)
+    every_s = None if wishes.copy_every is None else typed_duration_s("--copy-every", wishes.copy_every)
+    copies = (
+        wishes.copies,
+        every_s,
+        None if wishes.on_loss is None else typed_choice("--on-loss", OnLoss, wishes.on_loss),
+    )
     if not wishes.homes and copies == (None, None, None) and not may_create:
         usage("nothing to change: --home, --copies, --copy-every and --on-loss change something")
     if wishes.homes:
@@ -134,19 +138,6 @@ def update(context: Context, name: str, wishes: Wishes, *, may_create: bool = Fa
     rule = view.volume.copies.rule
     copied = f", and copied to {rule.count} other node{'s' * (rule.count > 1)} every {_span(rule.every_s)}"
     context.show(view, [name], lambda: output.print_lines([f"{name} {where}{copied if rule.count else ''}"]))
-
-
-def _every_s(text: str | None) -> float | None:
-    try:
-        return None if text is None else duration_s(text)
-    except ValueError as error:
-        usage(f"--copy-every: {error}")
-
-
-def _on_loss(text: str | None) -> OnLoss | None:
-    if text is not None and text not in tuple(OnLoss):
-        usage(f"--on-loss {text!r} is not known: {', '.join(OnLoss)}")
-    return None if text is None else OnLoss(text)
 
 
 def _span(seconds: float) -> str:
@@ -176,4 +167,4 @@ def remove(context: Context, names: Sequence[str], force: bool = False) -> None:
         for home in view.homes:
             output.note(f"the data stay on {home}: docker volume rm {view.volume.name} deletes them there")
     gone = list(map(_name, views))
-    context.show(views, gone, lambda: output.print_lines(gone))
+    context.show(views, gone)

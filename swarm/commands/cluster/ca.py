@@ -7,9 +7,8 @@ from collections.abc import Iterable, Sequence
 from attrs import evolve
 
 from swarm.commands import output
-from swarm.commands.context import Context, ExitCode, stop, usage
+from swarm.commands.context import Context, ExitCode, stop, typed_duration_s, usage
 from swarm.commands.outside_root import read_pem, urls_of
-from swarm.commands.parse import duration_s
 from swarm.commands.progress import Display, Wait, interrupted, items
 from swarm.model.states import NodeState
 from swarm.wire.messages.roots import GetRoot, RootView, RotateRoot, RotationView, WaitingFor, WatchRoot
@@ -35,17 +34,14 @@ def rotate(
         root, private = read_pem("--cert", certificate), b"" if key is None else read_pem("--key", key)
         request = RotateRoot(root, private, signers=urls_of(external, root))
     if grace is not None:
-        try:
-            request = evolve(request, grace_s=duration_s(grace))
-        except ValueError as error:
-            usage(f"--grace: {error}")
+        request = evolve(request, grace_s=typed_duration_s("--grace", grace))
     view = context.ask(request)
     if view.rotation is None:
         output.note(f"this is the cluster's root; its key is {_place_of_key(view)}")
     elif not wait.detach:
         view = _wait(context, wait)
         output.note("the join tokens have changed, too: swarm token worker, swarm token manager")
-    context.show(view, [_newest(view)], lambda: output.print_lines([_newest(view)]))
+    context.show(view, [_newest(view)])
 
 
 def _place_of_key(view: RootView) -> str:

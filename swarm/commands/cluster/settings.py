@@ -9,17 +9,12 @@ from attrs import evolve
 
 from swarm.commands import output
 from swarm.commands.cluster.locks import KEEP_THE_KEY
-from swarm.commands.context import Context, fail, usage
-from swarm.commands.parse import duration_s
+from swarm.commands.context import Context, typed_duration_s, usage
 from swarm.model.addresses.subnets import CHOSEN_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import GetCluster, UpdateClusterSettings
 
-CONFLICT_RETRIES = 5
-"""How often to retry when another client changes the cluster at the same moment."""
 DEFAULT_REPLACE_AFTER = "default"
 """The text with which users reset the setting, so that it follows the heartbeat period again."""
 REBALANCE = ("auto", "off")
@@ -59,25 +54,24 @@ def update(context: Context, typed: dict[str, Any]) -> None:
     """Apply the given changes, and show the result."""
     if not typed:
         usage("nothing to change: swarm cluster update --help lists what can be set")
-    try:
-        values = {name: _value(name, value) for name, value in typed.items()}
-    except ValueError as error:
-        usage(error)
-    cluster = _write(context, values)
+    values = {name: _value(name, value) for name, value in typed.items()}
+
+    def request() -> UpdateClusterSettings:
+        stored = context.ask(GetCluster())
+        return UpdateClusterSettings(stored.version, changed(stored.settings, values))
+
+    cluster = context.change(request)
     if values.get("autolock"):
         output.note(KEEP_THE_KEY.format(""))
-    context.show(cluster, [cluster.id], lambda: output.print_lines([cluster.id]))
+    context.show(cluster, [cluster.id])
 
 
 def _value(name: str, value: Any) -> Any:
     if name == "rebalance" and value not in REBALANCE:
-        raise ValueError(f"--rebalance {value!r} is not known: {' or '.join(REBALANCE)}")
+        usage(f"--rebalance {value!r} is not known: {' or '.join(REBALANCE)}")
     if name not in _DURATIONS or (name == "replace_after" and value == DEFAULT_REPLACE_AFTER):
         return value
-    try:
-        return duration_s(value)
-    except ValueError as error:
-        raise ValueError(f"--{name.replace('_', '-')}: {error}") from None
+    return typed_duration_s(f"--{name.replace('_', '-')}", value)
 
 
 def changed(settings: ClusterSettings, values: dict[str, Any]) -> ClusterSettings:
@@ -91,20 +85,3 @@ def changed(settings: ClusterSettings, values: dict[str, Any]) -> ClusterSetting
     if durations.get("replace_after_s") == DEFAULT_REPLACE_AFTER:
         durations["replace_after_s"] = None
     return evolve(settings, raft=evolve(settings.raft, **raft), **limits, **durations)
-
-
-def _write(context: Context, values: dict[str, Any]) -> Cluster:
-    """Read the settings, change and write them. Repeats this if another client has written in between."""
-    try:
-        with LocalClient(context.socket) as client:
-            for attempt in range(CONFLICT_RETRIES):
-                cluster = client.ask(GetCluster(), timeout_s=30)
-                request = UpdateClusterSettings(cluster.version, changed(cluster.settings, values))
-                try:
-                    return client.ask(request, timeout_s=30)
-                except SwarmError as error:
-                    if error.code is not ErrorCode.OUT_OF_DATE or attempt == CONFLICT_RETRIES - 1:
-                        raise
-    except SwarmError as error:
-        fail(error)
-    raise AssertionError("the loop returns or raises")

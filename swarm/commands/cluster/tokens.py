@@ -6,9 +6,8 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarm.commands import listing, output
-from swarm.commands.context import Context, usage
+from swarm.commands.context import Context, typed_duration_s, usage
 from swarm.commands.listing import Listing
-from swarm.commands.parse import duration_s
 from swarm.model.states import Role
 from swarm.wire.messages.control import GetToken
 from swarm.wire.messages.tokens import CreateToken, LimitedTokenView, ListTokens, RemoveTokens
@@ -35,10 +34,7 @@ def show(context: Context, role: Role, rotate: bool, uses: int | None, expires: 
 
 
 def _create(context: Context, role: Role, uses: int | None, expires: str | None) -> None:
-    try:
-        expires_s = EXPIRES_S if expires is None else duration_s(expires)
-    except ValueError as error:
-        usage(f"--expires: {error}")
+    expires_s = EXPIRES_S if expires is None else typed_duration_s("--expires", expires)
     made = context.ask(CreateToken(role, expires_s, uses))
     machines = "any number of machines" if uses is None else output.counted(uses, "machine")
     output.note(f"valid for {machines} until {output.time(made.limits.expires_at)}; it will not be shown again")
@@ -70,7 +66,7 @@ def remove(context: Context, ids: Sequence[str]) -> None:
     """Remove tokens: all that are named, or none."""
     removed = context.ask(RemoveTokens(tuple(ids)))
     gone = [_id(view) for view in removed]
-    context.show(removed, gone, lambda: output.print_lines(gone))
+    context.show(removed, gone)
 
 
 def _id(view: LimitedTokenView) -> str:

@@ -8,10 +8,9 @@ from pathlib import Path
 
 from swarm.ca import backup
 from swarm.commands import output
-from swarm.commands.context import Context, fail, read_secret, stop, usage
+from swarm.commands.context import Context, failing_if_refused, read_secret, stop, usage
 from swarm.commands.local.options import StartOptions, checked
 from swarm.ports.storage.disk import sync_name
-from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import TakeBackup
 
 TIMEOUT_S = 600.0
@@ -35,12 +34,10 @@ def save(context: Context, file: str, passphrase: str | None, force: bool) -> No
         stop(f"there is no directory {path.absolute().parent}")
     secret = read_secret(passphrase, "SWARM_PASSPHRASE", "--passphrase") or ""
     body, last = bytearray(), None
-    try:
+    with failing_if_refused():
         for part in context.stream(TakeBackup(), timeout_s=TIMEOUT_S):
             body += part.data
             last = part
-    except SwarmError as error:
-        fail(error)
     if last is None or not last.last:
         stop("the cluster's state arrived incomplete; try again")
     random = SystemEntropy().bytes(backup.SALT_BYTES + backup.NONCE_BYTES)
@@ -80,10 +77,8 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
     from swarm.actors.manager.restore import restore_state
     from swarm.actors.node.system_ports import SystemPorts
 
-    try:
+    with failing_if_refused():
         made = trio.run(restore_state, config, SystemPorts(), body, header.index)
-    except SwarmError as error:
-        fail(error)
     output.note(
         f"cluster {header.cluster_id} as of change {header.index}: "
         f"{output.counted(made.services, 'service')}, {output.counted(made.workers, 'worker')}"

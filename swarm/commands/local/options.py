@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, frozen
 
 from swarm.commands import parse
-from swarm.commands.context import typed_path, usage
+from swarm.commands.context import checking_usage, typed_path, usage
 from swarm.commands.nodes import tell_label_problems
 from swarm.commands.outside_root import read_outside_root
 from swarm.model.powers import refusals
@@ -67,10 +67,8 @@ def check(options: StartOptions) -> None:
             f"--hostname {options.hostname!r} is not a name for a node: letters, digits, '-', '_' and '.', "
             "beginning with a letter or digit"
         )
-    try:
+    with checking_usage():
         tell_label_problems(dict(parse.key_value(label, "--label") for label in options.labels or ()))
-    except ValueError as error:
-        usage(error)
     from swarm.model.rules.validate import settings_problems
     from swarm.model.specs import ClusterSettings
 
@@ -125,10 +123,8 @@ def checked(options: StartOptions) -> NodeConfig:
 
 def refused_kinds(text: str) -> tuple[str, ...]:
     """The kinds after `--refuse`; an unknown one ends the command."""
-    try:
+    with checking_usage("--refuse"):
         return refusals(text)
-    except ValueError as error:
-        usage(f"--refuse: {error}")
 
 
 def config_of(options: StartOptions, join: JoinTarget | None) -> NodeConfig:

@@ -12,7 +12,7 @@ from swarm.actors.manager.leader import PLANNERS
 from swarm.actors.store.proposals import NUMBER_BYTES
 from swarm.actors.store.snapshots import tables_of
 from swarm.commands import output
-from swarm.commands.context import stop, usage
+from swarm.commands.context import checking_usage, stop
 from swarm.commands.events import span_of
 from swarm.commands.local import backup, log
 from swarm.model.codec.changes import decode_groups
@@ -36,10 +36,8 @@ class Query:
 
 def show(directory: Path, file: str | None, passphrase: str | None, query: Query, now: float, as_json: bool) -> None:
     """Print the decisions, and how many differ."""
-    try:
+    with checking_usage():
         since, until = span_of("--from", query.since, query.until, now)
-    except ValueError as error:
-        usage(str(error))
     start, entries = log.read(directory)
     if file is not None:
         start = _state_of(file, passphrase)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from swarm.commands import output
-from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, fail, stop
+from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, fail, failing_if_refused, stop
 from swarm.ports.clock import monotonic_seconds, pause
 from swarm.ports.storage.files import is_in_use
 from swarm.runtime.errors import SwarmError
@@ -42,7 +42,7 @@ def stop_node(context: Context, *, processes: bool) -> None:
 def leave(context: Context, force: bool) -> None:
     """Take this node out of its cluster, showing each step. Returns when its process is gone and the directory free, or
     when a daemon on standby could join another cluster."""
-    try:
+    with failing_if_refused():
         pid = _daemon_of(context)
         for step in context.stream(LeaveCluster(force=force)):
             if step.done:
@@ -50,8 +50,6 @@ def leave(context: Context, force: bool) -> None:
             output.note(step.text)
             if step.done:
                 return
-    except SwarmError as error:
-        fail(error)
     stop("the daemon ended before it had left the cluster")
 
 

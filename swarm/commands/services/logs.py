@@ -15,7 +15,7 @@ from functools import partial
 from attrs import evolve, frozen
 
 from swarm.commands import output
-from swarm.commands.context import Context, ExitCode, fail, usage
+from swarm.commands.context import Context, ExitCode, checking_usage, fail, usage
 from swarm.commands.parse import duration_s
 from swarm.commands.services.followed import followed
 from swarm.commands.services.runs import tasks_of_run
@@ -54,10 +54,8 @@ def logs(context: Context, wanted: LogsQuery, now: float) -> None:
         usage("--raw does not go with --format json: leave one of them out")
     if tail != "all" and not tail.isdecimal():
         usage(f"--tail {tail!r} is not a number or all")
-    try:
+    with checking_usage():
         start = None if since is None else Instant(_instant(since, now))
-    except ValueError as error:
-        usage(error)
     lines = None if tail == "all" else int(tail)
     request = FollowLogs(
         wanted.who,

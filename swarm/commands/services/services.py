@@ -9,7 +9,7 @@ from typing import Any
 from swarm.actors.control.tables import SERVICES_HEADER, mode_name, replicas_text, runs_text, service_row
 from swarm.commands import listing, output
 from swarm.commands.compose.source.env_files import raw_variables
-from swarm.commands.context import Context, fail, read_secret, typed_name, usage
+from swarm.commands.context import Context, checking_usage, read_secret, typed_name, usage
 from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.reading import PAYLOAD_BYTES_MAX, read_at_most, why_unreadable
@@ -26,8 +26,6 @@ from swarm.model.objects import Revision
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import UpdateState
 from swarm.model.store.node_names import author_in, names_of
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import (
     CreateService,
     ExplainService,
@@ -43,8 +41,6 @@ from swarm.wire.messages.control import (
     UpdateService,
 )
 
-CONFLICT_RETRIES = 5
-"""How often to retry when another client changes the service at the same moment."""
 KEEP = "keep"
 """The verb in a plan's line for a task that stays as it is."""
 
@@ -52,10 +48,8 @@ KEEP = "keep"
 # --- writing -------------------------------------------------------------------------------------------------------
 def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: Wait) -> None:
     """Create a service and wait for it."""
-    try:
+    with checking_usage():
         spec = new_spec(with_contents(flags), command)
-    except ValueError as error:
-        usage(error)
     if not plan:
         confirm_many(context, None, spec)
     if flags.get("with_registry_auth"):
@@ -105,17 +99,15 @@ def scale(context: Context, targets: Sequence[str], wait: Wait) -> None:
         service = context.ask(GetService(name)).service
         if service.id in wanted:
             usage(f"{service.spec.name} is named twice")
-        try:
+        with checking_usage():
             confirm_many(context, service.spec, scaled_spec(service.spec, int(number)))
-        except ValueError as error:
-            usage(error)
         wanted[service.id] = int(number)
     written = [change(context, id, _scaled(replicas), False) for id, replicas in wanted.items()]
     for one in written:
         tell_warnings(one)
     services = [one.service for one in written]
     ids = [service.id for service in services]
-    context.show(services, ids, lambda: output.print_lines(ids))
+    context.show(services, ids)
     if not wait.detach:
         wait_for_services(context, services, wait)
 
@@ -144,23 +136,13 @@ def remove(context: Context, names: Sequence[str], wait: Wait) -> None:
 
 def change(context: Context, who: str, changed: Callable[[ServiceSpec], ServiceSpec], plan: bool) -> ServiceWritten:
     """Read the service, change its spec and write it. Repeats this if another client has written in between."""
-    try:
-        with LocalClient(context.socket) as client:
-            for attempt in range(CONFLICT_RETRIES):
-                service = client.ask(GetService(who), timeout_s=30).service
-                try:
-                    spec = changed(service.spec)
-                except ValueError as error:
-                    usage(error)
-                try:
-                    request = UpdateService(service.id, service.version, spec, plan_only=plan)
-                    return client.ask(context.explained(request), timeout_s=30)
-                except SwarmError as error:
-                    if error.code is not ErrorCode.OUT_OF_DATE or attempt == CONFLICT_RETRIES - 1:
-                        raise
-    except SwarmError as error:
-        fail(error)
-    raise AssertionError("the loop returns or raises")
+
+    def request() -> UpdateService:
+        service = context.ask(GetService(who)).service
+        with checking_usage():
+            return UpdateService(service.id, service.version, changed(service.spec), plan_only=plan)
+
+    return context.change(request)
 
 
 def _after_write(
@@ -171,7 +153,7 @@ def _after_write(
         _print_plan(context, written, empty_plan)
         return
     id = written.service.id
-    context.show(written.service, [id], lambda: output.print_lines([id]))
+    context.show(written.service, [id])
     output.deliver()  # show the result before waiting
     if not wait.detach:
         wait_for_service(context, written.service, wait)

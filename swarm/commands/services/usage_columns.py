@@ -11,7 +11,6 @@ from swarm.commands import output
 from swarm.commands.context import Context
 from swarm.model.usage import TaskUsage
 from swarm.runtime.errors import SwarmError
-from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import TaskView
 from swarm.wire.messages.usage import GetUsage
 
@@ -26,8 +25,7 @@ def with_usage(context: Context, views: Iterable[TaskView]) -> list[TaskView]:
         return views
     known: dict[str, TaskUsage] = {}
     with suppress(SwarmError):  # of an older leader, which measures nothing
-        with LocalClient(context.socket) as client:
-            found = client.ask(GetUsage(tuple(services), waits=not context.json), timeout_s=ASK_S)
+        found = context.ask_quietly(GetUsage(tuple(services), waits=not context.json), ASK_S)
         known = {usage.task_id: usage for usage in found}
     return [evolve(view, usage=known.get(view.task.id)) for view in views]
 

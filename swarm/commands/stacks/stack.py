@@ -305,7 +305,7 @@ def remove(context: Context, names: Sequence[str], wait: Wait) -> None:
         if own.networks:
             context.ask(RemoveNetworks(tuple([it.network.name for it in own.networks])))
     gone = list(found)
-    context.show(gone, gone, lambda: output.print_lines(gone))
+    context.show(gone, gone)
 
 
 def build(stack: str, files: Sequence[str]) -> None:

@@ -146,14 +146,10 @@ def list_context_of(
 
 def wait_of(detach: bool, timeout: str | None, quiet: bool = False) -> Wait:
     """How to wait; a malformed time-out ends the command."""
-    from swarm.commands.context import usage
-    from swarm.commands.parse import duration_s
+    from swarm.commands.context import typed_duration_s
     from swarm.commands.progress import Wait
 
-    try:
-        return Wait(detach=detach, timeout_s=None if timeout is None else duration_s(timeout), quiet=quiet)
-    except ValueError as error:
-        usage(f"--timeout: {error}")
+    return Wait(detach, None if timeout is None else typed_duration_s("--timeout", timeout), quiet)
 
 
 def now() -> float:

@@ -71,14 +71,13 @@ def deploy(
     build: Annotated[bool, typer.Option("--build", help="Build images first, with docker compose")] = False,
 ) -> None:
     """Create or update a stack from a Compose file and wait until it runs."""
-    from swarm.commands.context import usage
+    from swarm.commands.context import typed_choice, usage
     from swarm.commands.stacks import stack
 
     if not file and name.endswith((".yaml", ".yml")):
         usage(f"{name} is a file: swarm stack deploy -f {shlex.quote(name)} NAME")
-    if resolve_image not in tuple(stack.Resolve):
-        usage(f"--resolve-image {resolve_image!r} is not known: {', '.join(stack.Resolve)}")
-    options = stack.DeployOptions(prune, plan, stack.Resolve(resolve_image), with_registry_auth, build)
+    resolve = typed_choice("--resolve-image", stack.Resolve, resolve_image)
+    options = stack.DeployOptions(prune, plan, resolve, with_registry_auth, build)
     stack.deploy(context.saying(message), name, file or (), options, wait)
 
 

@@ -14,7 +14,6 @@ from attrs import evolve, field, frozen
 from swarm.commands.compose.exported import STACK_IMAGE
 from swarm.commands.context import Context
 from swarm.commands.progress import Wait
-from swarm.commands.services import services
 from swarm.commands.stacks import stack
 from swarm.commands.stacks.stack import DeployOptions, Resolve
 from swarm.model.ids import FileNumber, ServiceId
@@ -68,6 +67,8 @@ class Cluster(Context):
         if not getattr(request, "plan_only", False):
             self.changes.append(request)
         return self._change(request)
+
+    ask_quietly = ask
 
     def _change(self, request: Any) -> Any:
         match request:
@@ -133,19 +134,9 @@ class Cluster(Context):
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cluster:
     """An empty one, asked from a directory with a password."""
-    found = Cluster("", "json")
-
-    class Client:
-        def __init__(self, socket: str) -> None: ...
-        def __enter__(self) -> Cluster:
-            return found
-
-        def __exit__(self, *error: object) -> None: ...
-
-    monkeypatch.setattr(services, "LocalClient", Client)
     monkeypatch.chdir(tmp_path)
     Path("pw").write_text("one")
-    return found
+    return Cluster("", "json")
 
 
 def deploy(cluster: Cluster, text: str, capsys: pytest.CaptureFixture[str], **options: bool) -> list[str]:

@@ -79,7 +79,6 @@ def cluster_update(
 ) -> None:
     """Change the cluster's settings; changes take effect at once."""
     from swarm.commands.cluster import settings
-    from swarm.commands.context import typed
 
     values = {
         "task_history_limit": task_history_limit,
@@ -94,4 +93,4 @@ def cluster_update(
         "autolock": autolock,
         "rebalance": rebalance,
     }
-    settings.update(context, typed(values))
+    settings.update(context, {name: value for name, value in values.items() if value is not None})
