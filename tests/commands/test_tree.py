@@ -39,7 +39,7 @@ def test_the_line_shown_of_a_branch_is_the_first_of_its_own_help(name: str) -> N
     branch = Root.branches[name]
     command = branch.load(name)
     assert command.name == name
-    assert isinstance(command, click.Group) is branch.is_group
+    assert isinstance(command, click.Group) is bool(branch.group)
     if not branch.hidden:
         assert command.get_short_help_str(limit=1_000) == branch.help
 

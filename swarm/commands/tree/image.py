@@ -1,4 +1,4 @@
-"""`swarm image ...`."""
+"""`swarm image ...` and `swarm registry ...`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import typer
 
 from swarm.commands import completion
 from swarm.commands.tree.decorators import with_context, with_list_context
-from swarm.commands.tree.options import GROUP_SETTINGS
+from swarm.commands.tree.options import GROUP_SETTINGS, now
 
 if TYPE_CHECKING:
     from swarm.commands.context import Context
@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 
 app = typer.Typer(help="Images: those that nodes pass to each other without a registry.", **GROUP_SETTINGS)
 
+Nodes = Annotated[
+    list[str] | None, typer.Option("--node", help="Only to this node (repeatable)", autocompletion=completion.nodes)
+]
 ImageNames = Annotated[list[str], typer.Argument(metavar="IMAGE...", help="Names, or the beginnings of digests")]
 
 
@@ -34,10 +37,7 @@ def push(
     context: Context,
     wait: Wait,
     images: Annotated[list[str], typer.Argument(metavar="IMAGE...", help="Images of this machine's Docker Engine")],
-    node: Annotated[
-        list[str] | None,
-        typer.Option("--node", help="Only to this node (repeatable)", autocompletion=completion.nodes),
-    ] = None,
+    node: Nodes = None,
     over: Annotated[
         str | None,
         typer.Option("--over", metavar="USER@HOST", help="From a machine that is no node, by SSH to a manager"),
@@ -54,14 +54,7 @@ def push(
 
 @app.command("receive")
 @with_context
-def receive(
-    context: Context,
-    wait: Wait,
-    node: Annotated[
-        list[str] | None,
-        typer.Option("--node", help="Only to this node (repeatable)", autocompletion=completion.nodes),
-    ] = None,
-) -> None:
+def receive(context: Context, wait: Wait, node: Nodes = None) -> None:
     """Read images from standard input, as `docker save` writes them, and bring them to all nodes."""
     from swarm.commands import images as commands
 
@@ -90,3 +83,46 @@ def prune(
     from swarm.commands import images
 
     images.prune(context, dry_run=dry_run, is_all=every)
+
+
+registry = typer.Typer(help="Registries: logins that all nodes pull with.", **GROUP_SETTINGS)
+
+Host = Annotated[str, typer.Argument(metavar="HOST", help="HOST[:PORT] of the registry; docker.io for Docker Hub")]
+
+
+@registry.command("login")
+@with_context
+def login(
+    context: Context,
+    host: Host,
+    username: Annotated[str | None, typer.Option("--username", "-u", help="User name (default: ask)")] = None,
+    password_stdin: Annotated[
+        bool, typer.Option("--password-stdin", help="Read the password from standard input (default: ask)")
+    ] = False,
+    refresh_command: Annotated[
+        str | None,
+        typer.Option("--refresh-command", help="Prints a new password; the leading manager runs it every four hours"),
+    ] = None,
+) -> None:
+    """Give all nodes a login for a registry."""
+    from swarm.commands import registries
+
+    registries.login(context, host, username, password_stdin=password_stdin, command=refresh_command or "")
+
+
+@registry.command("ls")
+@with_list_context
+def registry_ls(context: Context) -> None:
+    """List the logins, and how old they are."""
+    from swarm.commands import registries
+
+    registries.list_logins(context, now())
+
+
+@registry.command("logout")
+@with_context
+def logout(context: Context, host: Host) -> None:
+    """Take the login for a registry away from all nodes."""
+    from swarm.commands import registries
+
+    registries.logout(context, host)

@@ -6,7 +6,7 @@ Making one command from its signature costs half a millisecond, importing what i
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 from difflib import get_close_matches
 from importlib import import_module
@@ -19,6 +19,8 @@ from typer.models import CommandInfo
 
 PANEL_DEFAULT = "Options"
 """The last section, for options without one."""
+NAMED_MAX = 3
+"""Similar options that a hint names."""
 LONG_NAMES = {"list": "ls", "remove": "rm"}
 
 
@@ -29,21 +31,21 @@ class LazyCommand(NamedTuple):
     """
 
     module: str
+    """Its name in this package."""
     help: str
-    is_group: bool = False
+    group: str = ""
+    """The name of the module's app that is the group. Empty for a single command of the module's `app`."""
     hidden: bool = False
-    app: str = "app"
-    """The name in the module."""
 
     def load(self, name: str) -> click.Command:
         """The command itself."""
-        app = getattr(import_module(self.module), self.app)
+        app = getattr(import_module(f"{__package__}.{self.module}"), self.group or "app")
         bare = copy(app)
         bare.registered_commands = []
         group = get_group(bare)
         assert isinstance(group, WholeLinesGroup), "groups are made with GROUP_SETTINGS"
         group.declared = {_name_of(info): info for info in app.registered_commands}
-        if not self.is_group:
+        if not self.group:
             return group.made(name)
         group.name = name
         return group
@@ -164,7 +166,6 @@ class LazyGroup(WholeLinesGroup):
             code = error.exit_code
         except click.UsageError as error:
             from swarm.commands.streams import note
-            from swarm.commands.tree.refused import explained
 
             text, hint = explained(error)
             note(f"error: {text}\nhint: {hint}")
@@ -183,3 +184,32 @@ class LazyGroup(WholeLinesGroup):
 
             note("interrupted; a change that was under way may have been made")
             raise SystemExit(int(ExitCode.INTERRUPTED)) from None
+
+
+def explained(error: click.UsageError) -> tuple[str, str]:
+    """What is wrong with a command line, and what helps: one error and one hint, as for every other refusal."""
+    command = error.ctx.command_path if error.ctx is not None else "swarm"
+    help_hint = f"{command} --help shows what can be typed"
+    if isinstance(error, click.NoSuchOption):
+        near = similar(error.option_name, _options(error.ctx))
+        return f"no such option {error.option_name}", f"did you mean {' or '.join(near)}?" if near else help_hint
+    text = error.format_message()
+    return text[:1].lower() + text[1:].removesuffix("."), help_hint
+
+
+def similar(typed: str, options: Iterable[str]) -> list[str]:
+    """The options that the typed one is the beginning of, or those with nearly the same letters."""
+    known = list(options)
+    longer = sorted((one for one in known if one.startswith(typed)), key=len)
+    return longer[:NAMED_MAX] if typed.strip("-") and longer else get_close_matches(typed, known, NAMED_MAX)
+
+
+def _options(context: click.Context | None) -> Iterable[str]:
+    if context is None:
+        return ()
+    return (
+        name
+        for param in context.command.get_params(context)
+        if isinstance(param, click.Option) and not param.hidden
+        for name in (*param.opts, *param.secondary_opts)
+    )

@@ -1,4 +1,4 @@
-"""`swarm task ...`."""
+"""`swarm task ...` and `swarm rebalance`."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from swarm.commands.tree.options import GROUP_SETTINGS, names_of, now
 
 if TYPE_CHECKING:
     from swarm.commands.context import Context
+    from swarm.commands.progress import Wait
 
-app = typer.Typer(help="Tasks: single runs of a service.", **GROUP_SETTINGS)
+task = typer.Typer(help="Tasks: single runs of a service.", **GROUP_SETTINGS)
 
 
-@app.command("ls")
+@task.command("ls")
 @with_tasks_context
 def task_ls(
     context: Context,
@@ -36,7 +37,7 @@ def task_ls(
     tasks.list_tasks(context, of, on, all, now())
 
 
-@app.command("inspect")
+@task.command("inspect")
 @with_context
 def task_inspect(
     context: Context,
@@ -46,3 +47,28 @@ def task_inspect(
     from swarm.commands.services import tasks
 
     tasks.inspect(context, names, now())
+
+
+app = typer.Typer(help="", **GROUP_SETTINGS)
+
+
+@app.command("rebalance")
+@with_context
+def rebalance(
+    context: Context,
+    wait: Wait,
+    plan: Annotated[bool, typer.Option("--plan", help="Show what would move; change nothing")] = False,
+    service: Annotated[
+        str | None,
+        typer.Option(
+            "--service",
+            help="Only this one, also if its tasks stay otherwise because of volumes or ports of their node",
+            autocompletion=completion.services,
+        ),
+    ] = None,
+) -> None:
+    """Move tasks to where the scheduler would place them now, one after the other."""
+    from swarm.commands import rebalance
+    from swarm.commands.context import typed_name
+
+    rebalance.rebalance(context, typed_name("--service", service), plan, wait)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from swarm.commands import completion
-from swarm.commands.tree import of_drivers
 from swarm.commands.tree.decorators import with_context, with_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, now
 
@@ -57,6 +56,56 @@ OnLossOption = Annotated[
     ),
 ]
 
+# For volumes that drivers make:
+Driver = Annotated[
+    str | None,
+    typer.Option("--driver", help="Have this driver make it. Its name is that of its socket, without .sock"),
+]
+Size = Annotated[str | None, typer.Option("--size", help="With --driver: 10G")]
+MaxSize = Annotated[str | None, typer.Option("--max-size", help="With --driver: the most that it may have")]
+Scope = Annotated[
+    str | None,
+    typer.Option(
+        "--scope",
+        help="With --driver: how many nodes have it at a time, single (default) or multi",
+        autocompletion=completion.one_of("single", "multi"),
+    ),
+]
+Sharing = Annotated[
+    str | None,
+    typer.Option(
+        "--sharing",
+        help="With --driver: how tasks share it: none (one at a time), onewriter (default), readonly or all",
+        autocompletion=completion.one_of("none", "onewriter", "readonly", "all"),
+    ),
+]
+Opt = Annotated[list[str] | None, typer.Option("--opt", help="Option of the driver, NAME=VALUE (repeatable)")]
+Secret = Annotated[list[str] | None, typer.Option("--secret", help="Secret for the driver, KEY=NAME (repeatable)")]
+Required = Annotated[
+    list[str] | None,
+    typer.Option("--topology-required", help="With --driver: a place where it may be, zone=a (repeatable)"),
+]
+Label = Annotated[list[str] | None, typer.Option("--label", help="With --driver: NAME=VALUE (repeatable)")]
+Group = Annotated[
+    str | None,
+    typer.Option("--group", help="A group of volumes: each replica gets one of --mount type=cluster,source=group:NAME"),
+]
+Handle = Annotated[
+    str | None,
+    typer.Option("--handle", help="The driver's name for a volume that exists already, which is never deleted"),
+]
+Availability = Annotated[
+    str | None,
+    typer.Option(
+        "--availability",
+        help="Of a driver's volume: active, pause (no new tasks) or drain (none at all)",
+        autocompletion=completion.one_of("active", "pause", "drain"),
+    ),
+]
+Force = Annotated[
+    bool, typer.Option("--force", help="Forget a driver's volume at once, even if the driver does not delete it")
+]
+
 
 @app.command("create")
 @with_context
@@ -67,17 +116,17 @@ def create(
     copies: Copies = None,
     copy_every: CopyEvery = None,
     on_loss: OnLossOption = None,
-    driver: of_drivers.Driver = None,
-    size: of_drivers.Size = None,
-    max_size: of_drivers.MaxSize = None,
-    scope: of_drivers.Scope = None,
-    sharing: of_drivers.Sharing = None,
-    opt: of_drivers.Opt = None,
-    secret: of_drivers.Secret = None,
-    topology_required: of_drivers.Required = None,
-    label: of_drivers.Label = None,
-    handle: of_drivers.Handle = None,
-    group: of_drivers.Group = None,
+    driver: Driver = None,
+    size: Size = None,
+    max_size: MaxSize = None,
+    scope: Scope = None,
+    sharing: Sharing = None,
+    opt: Opt = None,
+    secret: Secret = None,
+    topology_required: Required = None,
+    label: Label = None,
+    handle: Handle = None,
+    group: Group = None,
 ) -> None:
     """Describe a volume before a service uses it. Without --home, it is made where its first task runs."""
     from swarm.commands import driver_volumes, volumes
@@ -110,7 +159,7 @@ def update(
     copies: Copies = None,
     copy_every: CopyEvery = None,
     on_loss: OnLossOption = None,
-    availability: of_drivers.Availability = None,
+    availability: Availability = None,
 ) -> None:
     """Have other nodes keep copies of a volume, or say where its data are after you have moved them by hand."""
     from swarm.commands import driver_volumes, volumes
@@ -138,7 +187,7 @@ def move(
 
 @app.command("rm")
 @with_context
-def rm(context: Context, names: VolumeNames, force: of_drivers.Force = False) -> None:
+def rm(context: Context, names: VolumeNames, force: Force = False) -> None:
     """Forget volumes that no service uses, so that the next one starts anywhere. Their data stay on the nodes.
 
     Drivers delete theirs with the data, unless they existed before.

@@ -1,4 +1,4 @@
-"""`swarm what-if ...`."""
+"""`swarm what-if ...`, which foresees, and `swarm drill`, which tries it."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from swarm.commands.tree.stack import ComposeFiles, StackName
 if TYPE_CHECKING:
     from swarm.commands.context import Context
 
-app = typer.Typer(help="What if: see what would become of the tasks. Nothing is changed.", **GROUP_SETTINGS)
+foresee = typer.Typer(help="What if: see what would become of the tasks. Nothing is changed.", **GROUP_SETTINGS)
 
 Names = Annotated[list[str], names_of(completion.nodes)]
 
 
-@app.command("lose")
+@foresee.command("lose")
 @with_context
 def lose(context: Context, names: Names) -> None:
     """Show what happens if these machines are lost at once: what moves, what waits, whether the managers can decide."""
@@ -29,7 +29,7 @@ def lose(context: Context, names: Names) -> None:
     what_if.show(context, Foresee(lost=tuple(names)))
 
 
-@app.command("drain")
+@foresee.command("drain")
 @with_context
 def drain(context: Context, names: Names) -> None:
     """Show where the tasks of these nodes would go."""
@@ -39,7 +39,7 @@ def drain(context: Context, names: Names) -> None:
     what_if.show(context, Foresee(drained=tuple(names)))
 
 
-@app.command("add")
+@foresee.command("add")
 @with_context
 def add(
     context: Context,
@@ -58,10 +58,47 @@ def add(
     what_if.show(context, Foresee(added=number, like=like))
 
 
-@app.command("deploy")
+@foresee.command("deploy")
 @with_context
 def deploy(context: Context, name: StackName, file: ComposeFiles = None) -> None:
     """Show what a stack's Compose file would change. Same as stack deploy --plan."""
     from swarm.commands.stacks import stack
 
     stack.deploy(context, name, file or (), stack.DeployOptions(plan=True), wait_of(True, None, context.quiet))
+
+
+app = typer.Typer(help="", **GROUP_SETTINGS)
+
+
+@app.command("drill")
+@with_context
+def drill(
+    context: Context,
+    kind: Annotated[
+        str,
+        typer.Argument(
+            metavar="leader|manager|worker",
+            help="Which machine is lost",
+            autocompletion=completion.one_of("leader", "manager", "worker"),
+        ),
+    ],
+    node: Annotated[
+        str,
+        typer.Argument(
+            metavar="[NODE]", help="Its name (default: the one with most tasks)", autocompletion=completion.nodes
+        ),
+    ] = "",
+    lasts: Annotated[
+        str | None,
+        typer.Option("--for", metavar="TIME", help="How long (default: until its tasks run elsewhere, 30s at least)"),
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+) -> None:
+    """Lose a machine for real, for a moment, and measure what that costs.
+
+    It stands still with all its tasks, and resumes automatically. The command shows first what would happen, and refuses if
+    something is missing already.
+    """
+    from swarm.commands import drill as drills
+
+    drills.run(context, kind, node, lasts, yes)
