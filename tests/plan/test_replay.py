@@ -6,15 +6,17 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
+from attrs import evolve
 
-from swarm.model.changes import Advance, Change, Group
-from swarm.model.ids import Version
-from swarm.model.states import NodeState
+from swarm.model.changes import Advance, Change, Group, Update
+from swarm.model.ids import Instant, TaskId, Version
+from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.plan.base import Plan, Planner
-from swarm.plan.replay import NOTHING, Replay, Replayed
+from swarm.plan.replay import GRACE_S, NOTHING, Replay, Replayed, decisions
 from swarm.plan.schedule.planner import Scheduler
-from tests.plan.world import CountingIds, World, planners, spec
+from tests.plan.world import CountingIds, World, planners, spec, started
 
 Log = list[tuple[Sequence[Group], Version]]
 
@@ -127,3 +129,33 @@ def test_a_decision_that_one_entry_has_twice_is_one() -> None:
 
 def _stops(change: Change) -> bool:
     return isinstance(change, Advance) and change.desired is not None and change.status is None
+
+
+def test_a_task_ends_by_an_advance_or_an_update_but_only_once() -> None:
+    world = started(1)
+    (task,) = world.live()
+    reason = Reason(ReasonCode.SCALED_DOWN, "too many")
+    for stop in (
+        Advance(task.id, TaskState.SHUTDOWN, reason=reason),
+        Update(evolve(task, desired=TaskState.SHUTDOWN, reason=reason)),
+    ):
+        (found,) = decisions(world.store, [(stop,)])
+        assert (found.key, found.task, found.text) == (("end", task.id), "web.1", "shall be shutdown: too many")
+    idle = (Advance(task.id, task.desired), Update(task), Advance(TaskId("gone"), TaskState.SHUTDOWN))
+    assert [*decisions(world.store, [idle])] == []
+
+
+def test_a_task_that_is_made_today_alone_is_reported_once_the_managers_had_time_for_it() -> None:
+    world = World("a")
+    world.create(spec())
+    replay = Replay(world.store, planners(), CountingIds())
+
+    def enter(after_s: float) -> list[Replayed]:
+        """An entry that only says what time it is."""
+        touched = Update(evolve(world.service(), updated_at=Instant(world.now + after_s)))
+        assert [*replay.enter([(touched,)], Version(world.store.version + 1))] == []
+        return [*replay.left()]
+
+    assert enter(0) == enter(GRACE_S) == []
+    (left,) = enter(GRACE_S + 1)
+    assert (left.task, left.then, left.at) == ("web.1", NOTHING, world.now) and left.today.startswith("is made")

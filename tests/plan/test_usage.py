@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from swarm.model.ids import ServiceId, TaskId
-from swarm.model.specs import Measure, ScaleMetric
+import pytest
+from attrs import evolve
+
+from swarm.model.ids import Instant, ServiceId, TaskId
+from swarm.model.specs import Autoscale, Measure, ResourceRequirements, Resources, ScaleMetric
 from swarm.model.states import TaskState
 from swarm.model.usage import TaskUsage
-from swarm.plan.autoscale import Figure
-from swarm.plan.usage import EVERYTHING, KEPT_S, LOOK_S, Usages
+from swarm.plan.autoscale import SETTLED_S, Figure
+from swarm.plan.usage import EVERYTHING, KEPT_S, LOOK_S, Usages, figures
 from tests.plan.world import World, spec
 
 WEB, DB = ServiceId("web"), ServiceId("db")
@@ -63,3 +66,38 @@ def test_the_busiest_tasks_come_first_and_old_figures_go() -> None:
     assert known.verdicts == {}
     known.clear()
     assert known.since(0.0) == ()
+
+
+def scaling(*metrics: ScaleMetric, resources: ResourceRequirements | None = None) -> World:
+    """A world in which two tasks of a service that scales by itself have just begun to run, on a node with 8,000 bytes."""
+    world = World()
+    world.add_node("a", resources=Resources(4 * 10**9, 8000))
+    declared = spec(replicas=2, resources=resources or ResourceRequirements())
+    world.create(evolve(declared, autoscale=Autoscale(1, 5, metrics)))
+    world.run()
+    return world
+
+
+@pytest.mark.parametrize(
+    ("resources", "cpu", "memory"),
+    [
+        (ResourceRequirements(limits=Resources(2 * 10**9, 4000), reservations=Resources(10**8, 10)), 25.0, 25.0),
+        (ResourceRequirements(reservations=Resources(10**9 // 4, 2000)), 200.0, 50.0),
+        (ResourceRequirements(), 50.0, 12.5),
+    ],
+)
+def test_a_share_is_of_the_limit_else_of_the_reservation_else_of_a_core_or_the_node(
+    resources: ResourceRequirements, cpu: float, memory: float
+) -> None:
+    world, known = scaling(ScaleMetric(Measure.CPU, 70), ScaleMetric(Measure.MEMORY, 70), resources=resources), Usages()
+    known.take([TaskUsage(world.running()[0].id, 0.5, 1000)], 7.0)
+    found = figures(world.store, world.service(), known, Instant(world.now + SETTLED_S))
+    assert found == [[Figure(cpu, 7.0), None], [Figure(memory, 7.0), None]], "the second task was not measured"
+
+
+def test_an_answer_counts_for_its_own_metric_and_only_from_a_task_that_runs() -> None:
+    world, known = scaling(ScaleMetric(Measure.COMMAND, 5, "queue"), ScaleMetric(Measure.COMMAND, 5, "new")), Usages()
+    one, other = world.running()
+    known.take([TaskUsage(one.id, answers=(3.0,)), TaskUsage(other.id, answers=(9.0,))], 7.0)
+    world.report(other.id, TaskState.FAILED)
+    assert figures(world.store, world.service(), known, Instant(world.now + SETTLED_S)) == [[Figure(3.0, 7.0)], [None]]

@@ -8,15 +8,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.actors.control.volume_requests import move_volume, update_volume
-from swarm.model.changes import Update
+from swarm.model.changes import Advance, Update
 from swarm.model.ids import NodeId
-from swarm.model.objects import Task
+from swarm.model.objects import Task, Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ResourceRequirements, Resources, ServiceSpec
-from swarm.model.states import Availability, MoveStep, NodeState
+from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import Stumbled
 from swarm.plan.moves import moves
-from swarm.plan.moves.moves import copied, moves_from
+from swarm.plan.moves.moves import Targets, copied, moves_from, next_step, with_others
 from swarm.plan.moves.planner import MovesPlanner
 from tests.plan.moves.world import MovingWorld
 from tests.plan.volumes.world import database
@@ -352,3 +352,52 @@ def test_a_service_that_never_runs_twice_runs_on_while_its_data_are_copied() -> 
     world.finish()
     assert world.where() != [home] and not world.problems and len(world.wrote["db"]) == 2
     assert nothing_to_do(world, [MovesPlanner()]) == []
+
+
+def stored(world: MovingWorld, name: str = "data") -> Volume:
+    volume = world.store.volumes.named(name)
+    assert volume is not None
+    return volume
+
+
+def moving(step: MoveStep, *, is_whole: bool = False) -> tuple[MovingWorld, Volume]:
+    """A world whose database still runs, and its volume as if the move with the ticket `t` were at this step."""
+    world, home = running()
+    volume = moves.begun(stored(world), NodeId("w2" if home == "w1" else "w1"), "t", world.now)
+    assert volume.move is not None
+    return world, evolve(volume, move=evolve(volume.move, step=step, is_whole=is_whole))
+
+
+def test_a_volume_that_does_not_move_takes_no_step() -> None:
+    world, _ = running()
+    assert next_step(world.store, stored(world)) == ()
+
+
+def test_a_whole_copy_does_not_count_once_a_task_may_have_written_again() -> None:
+    world, volume = moving(MoveStep.LAST, is_whole=True)
+    _, stopping = moving(MoveStep.STOPPING)
+    assert next_step(world.store, volume) == (Update(stopping),)
+    (stop,) = next_step(world.store, stopping)
+    assert isinstance(stop, Advance) and (stop.task_id, stop.desired) == (world.running("db")[0].id, TaskState.SHUTDOWN)
+
+
+def test_an_error_is_kept_until_the_same_step_succeeds() -> None:
+    world, volume = moving(MoveStep.COPYING)
+    failed = copied(world.store, volume, "t", MoveStep.COPYING, "the disk is full")
+    assert failed.move is not None and (failed.move.step, failed.move.error) == (MoveStep.COPYING, "the disk is full")
+    assert with_others(world.store, volume, failed) == (Update(failed),)
+    assert copied(world.store, failed, "t", MoveStep.COPYING) == moving(MoveStep.COPIED)[1]
+
+
+@pytest.mark.parametrize("step", [MoveStep.COPIED, MoveStep.STOPPING])
+def test_a_report_on_a_step_that_copies_nothing_changes_nothing(step: MoveStep) -> None:
+    world, volume = moving(step)
+    assert with_others(world.store, volume, copied(world.store, volume, "t", step)) == ()
+
+
+def test_a_task_whose_service_is_gone_has_no_target() -> None:
+    world, home = running()
+    (task,) = world.running("db")
+    assert Targets(world.store).best(task) == ("w2" if home == "w1" else "w1")
+    world.remove("db")
+    assert Targets(world.store).best(task) is None

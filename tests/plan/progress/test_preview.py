@@ -121,3 +121,18 @@ def test_the_plan_is_what_then_happens() -> None:
     assert {step.slot: step.node_id for step in steps} == happened
     assert isinstance(world.service().spec.mode, Replicated)
     assert NodeId("c") in happened.values()
+
+
+def test_a_view_that_is_no_store_is_dumped_as_its_store_would_be() -> None:
+    class View:
+        def __getattr__(self, name: str) -> object:
+            return getattr(world.store, name)
+
+    world = running(2)
+    world.write_secret()
+    world.create(spec("removed"))
+    world.run()
+    world.remove("removed")
+    dumped = dump_of(View())  # type: ignore[arg-type]
+    assert sorted(dumped, key=repr) == sorted(world.store.dump(), key=repr)
+    assert [type(it) for it in dumped] == [type(it) for it in world.store.dump()]

@@ -5,15 +5,27 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.model.addresses.mesh import MESH_PLUGIN, NUMBER_MAX
+from swarm.model.addresses.mesh import MESH_PLUGIN, NUMBER_MAX, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Create, Update
-from swarm.model.ids import TaskId
+from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Network
-from swarm.model.specs import FIRST_VERSION, GenericResource, Global, Mount, Platform, Port
+from swarm.model.specs import (
+    FIRST_VERSION,
+    ContainerSpec,
+    GenericResource,
+    Global,
+    Isolation,
+    Mount,
+    Platform,
+    Port,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarm.model.states import Availability, MountType, NodeState, Origin, PublishMode, Role, TaskState
 from swarm.plan.schedule.explain import Explanation, explain, explain_spec
 from swarm.plan.schedule.words import cores, counted, nodes_in_words, size
+from swarm.plan.volumes.homes import Stay
 from tests.plan.schedule.world import GIB, World
 
 
@@ -318,3 +330,79 @@ def test_a_node_says_itself_why_it_serves_no_ports_and_networks() -> None:
     found = why(world, waiting(world))
     assert [why_not in each.text for each in found.nodes[0].obstacles] == [True, True]
     assert found.change.count("remove that obstacle on node a") == 1
+
+
+def container(**fields: object) -> ServiceSpec:
+    return ServiceSpec("web", TaskSpec(ContainerSpec("image", **fields)))  # type: ignore[arg-type]
+
+
+def remedies(world: World, spec: ServiceSpec, stay: Stay | None = None) -> list[str]:
+    """What helps on the only node."""
+    (node,) = explain_spec(world.store, spec, stay=stay).nodes
+    return [each.remedy for each in node.obstacles]
+
+
+def test_a_refusal_is_lifted_where_it_was_made() -> None:
+    world, privileged = World(), container(isolation=Isolation(privileged=True))
+    node = world.store.node(world.node("n1"))
+    assert node is not None and remedies(world, privileged) == []
+    world.apply(Update(evolve(node, spec=evolve(node.spec, refuses=("privileged",)))))
+    assert remedies(world, privileged) == ["run `swarm node update n1 --refuse none`"]
+    node = world.store.node(node.id)
+    assert node is not None
+    world.apply(Update(evolve(node, description=evolve(node.description, refuses=("privileged",)))))
+    assert remedies(world, privileged) == ["start node n1 again with `swarm up --refuse none`"]
+
+
+def test_a_missing_device_is_to_be_connected() -> None:
+    world = World()
+    world.node("n1")
+    assert remedies(world, container(devices=("/dev/ttyUSB0:/dev/zigbee",))) == ["connect /dev/ttyUSB0 to node n1"]
+
+
+@pytest.mark.parametrize(
+    ("stay", "remedy"),
+    [
+        (Stay(frozenset(), "", remedy="start that driver"), "start that driver"),
+        (Stay(frozenset(), ""), "wait for that"),
+        (Stay(frozenset({NodeId("n2")}), "", names=("data",)), "run `swarm volume move data n1`"),
+        (Stay(frozenset(), "", names=("data",)), "run `swarm volume update data --home n1` if it has the data"),
+    ],
+)
+def test_how_a_volume_comes_to_the_node(stay: Stay, remedy: str) -> None:
+    world = World()
+    world.node("n1")
+    assert remedies(world, container(), stay) == [remedy]
+
+
+def test_an_encrypted_network_needs_wireguard() -> None:
+    world = World()
+    world.apply(Create(Network("safe", 1, "10.64.0.0/16", is_encrypted=True)))
+    world.node("n1", plugins=(NETWORK_PLUGIN,), number=1)
+    world.service("web", networks=("safe",))
+    id = waiting(world)
+    assert why(world, id).change == (
+        "node n1 cannot encrypt, as a network of the service demands: it has no WireGuard: "
+        "install wireguard-tools and nftables on node n1, as root, and start its daemon again"
+    )
+    world.node("n1", plugins=(NETWORK_PLUGIN, TUNNEL_PLUGIN), number=1)
+    assert why(world, id).change == ""
+
+
+def test_no_smaller_reservation_is_suggested_where_nothing_is_left() -> None:
+    world = World()
+    world.node("n1", memory=1)
+    world.service("web", memory=GIB)
+    assert why(world, waiting(world)).change.endswith("1 B free: free some memory there or add a node")
+
+
+def test_stop_first_is_no_advice_where_the_node_of_the_old_task_is_gone() -> None:
+    world = World()
+    world.node("n1", cpus=4)
+    world.node("n2", cpus=1)
+    world.service("web", cpus=3)
+    world.task("web", 1, node="n1", state=TaskState.RUNNING)
+    world.remove_node("n1")
+    id = world.task("web", 1)
+    world.apply(Update(evolve(world.get(id), origin=Origin.UPDATE)))
+    assert why(world, id).change == "node n2 needs 3 CPU, 1 free: run `swarm svc update web --reserve-cpu 1`"
