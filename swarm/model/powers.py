@@ -24,7 +24,7 @@ KINDS: Mapping[str, str] = MappingProxyType(
 """What each kind stands for, in words."""
 GPU = "gpu"
 """The resource that nodes offer for each GPU that they find."""
-_TOLD = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm")
+_DESCRIBED = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm")
 """The beginnings of the devices that nodes describe."""
 _HOST = "host"
 
@@ -61,9 +61,9 @@ def gpus_of(spec: ServiceSpec) -> int:
     return int(text) if text.isdecimal() else 0
 
 
-def is_told(path: str) -> bool:
+def is_described(path: str) -> bool:
     """Whether nodes say if they have this device."""
-    return path.startswith(_TOLD)
+    return path.startswith(_DESCRIBED)
 
 
 def devices_of(spec: ServiceSpec) -> tuple[str, ...]:
@@ -71,4 +71,4 @@ def devices_of(spec: ServiceSpec) -> tuple[str, ...]:
     container = spec.task.runtime
     if type(container) is not ContainerSpec or not container.devices:
         return ()
-    return tuple(sorted({path for text in container.devices if is_told(path := text.partition(":")[0])}))
+    return tuple(sorted({path for text in container.devices if is_described(path := text.partition(":")[0])}))

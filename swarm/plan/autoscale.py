@@ -60,8 +60,8 @@ class Figure:
 
 
 @frozen
-class Look:
-    """What one look at the figures wanted."""
+class Sample:
+    """What the figures of one moment wanted."""
 
     at: float
     tasks: int
@@ -71,10 +71,10 @@ class Look:
 
 @frozen
 class ScaleHistory:
-    """The looks of the last minutes, oldest first, for a service whose number of replicas was left alone since."""
+    """The samples of the last minutes, oldest first, for a service whose number of replicas was left alone since."""
 
     replicas: int
-    looks: tuple[Look, ...]
+    samples: tuple[Sample, ...]
     raised_at: float = -inf
 
 
@@ -99,15 +99,15 @@ def decide(
 ) -> Decision:
     """The decision of this moment. `figures` has for each metric one entry for each task that counts."""
     if known is None or known.replicas != replicas:  # a new leader, or somebody has set the number
-        known = ScaleHistory(replicas, (Look(now, replicas, 1.0),))
+        known = ScaleHistory(replicas, (Sample(now, replicas, 1.0),))
     wishes = [_wish(metric, found, replicas, now) for metric, found in zip(rules.metrics, figures, strict=True)]
     wish = max(wishes, key=lambda each: (each.tasks, each.load), default=_Wish(replicas, 1.0, "nothing is measured"))
-    look = Look(now, min(max(wish.tasks, rules.replicas_min), rules.replicas_max), wish.load)
-    looks = (*(each for each in known.looks if each.at >= now - LOWER_AFTER_S), look)
-    known = evolve(known, looks=looks)
-    lasting = tuple(takewhile(lambda each: each.at >= now - LASTING_S, reversed(looks)))
-    more, most = min(each.tasks for each in lasting), max(each.tasks for each in looks)
-    if more > replicas and now - known.raised_at >= RAISE_PAUSE_S and _is_real(looks, len(lasting)):
+    sample = Sample(now, min(max(wish.tasks, rules.replicas_min), rules.replicas_max), wish.load)
+    samples = (*(each for each in known.samples if each.at >= now - LOWER_AFTER_S), sample)
+    known = evolve(known, samples=samples)
+    lasting = tuple(takewhile(lambda each: each.at >= now - LASTING_S, reversed(samples)))
+    more, most = min(each.tasks for each in lasting), max(each.tasks for each in samples)
+    if more > replicas and now - known.raised_at >= RAISE_PAUSE_S and _is_real(samples, len(lasting)):
         raised = min(more, max(2 * replicas, replicas + RAISE_MIN))
         return Decision(raised, wish.text, ScaleHistory(raised, lasting[::-1], raised_at=now))
     if most < replicas:
@@ -148,9 +148,9 @@ def _number(metric: ScaleMetric, value: float) -> str:
     return f"{value:.0f} %" if metric.measure in SHARES else f"{value:.4g}"
 
 
-def _is_real(looks: Sequence[Look], lasting: int) -> bool:
-    """Whether the load has risen, and does not only flicker. The last looks, `lasting` of them, all want more."""
-    loads = [each.load for each in looks]
+def _is_real(samples: Sequence[Sample], lasting: int) -> bool:
+    """Whether the load has risen, and does not only flicker. The last samples, `lasting` of them, all want more."""
+    loads = [each.load for each in samples]
     earlier, latest = loads[:-lasting], loads[-lasting:]
     if len(earlier) >= LEVEL_SAMPLES_MIN and min(latest) > (1 + TOLERANCE) * max(earlier):
         return True

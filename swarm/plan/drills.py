@@ -42,7 +42,7 @@ class DrillReport:
     node: str
     stood_still_s: float = 0.0
     leaderless_s: float = 0.0
-    """The longest time in which no manager could decide, above the pause between two looks."""
+    """The longest time in which no manager could decide, above the pause between two observations."""
     noticed_s: float | None = None
     """Seconds until the managers gave the machine up."""
     back_s: float | None = None
@@ -116,10 +116,10 @@ class Course:
             moved = sum(task.node_id == node_id for task in running)
             if moved and not isinstance(service.spec.mode, JOBS):
                 course._services[service.id] = _Watched(service.spec.name, moved, len(running))
-        course.look(view, now)
+        course.observe(view, now)
         return course
 
-    def look(self, view: StoreView, now: float) -> None:
+    def observe(self, view: StoreView, now: float) -> None:
         """Note what has changed."""
         node = view.node(self.node_id)
         if self.noticed_s is None and node is not None and node.status.state is not NodeState.READY:

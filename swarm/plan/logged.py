@@ -13,7 +13,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.narration import events_of
 
 
-def told(view: StoreView, changes: Iterable[Event], now: Instant) -> Iterator[str]:
+def describe_entry(view: StoreView, changes: Iterable[Event], now: Instant) -> Iterator[str]:
     """What the changes of one entry mean, in order. `view` is the state after them."""
     for change in changes:
         before, after = change.before, change.after

@@ -1,4 +1,4 @@
-"""Decides in which task a user's program runs, and how the program is told to others. Pure."""
+"""Decides in which task a user's program runs, and how the program is shown to others. Pure."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def named_here(known: Iterable[tuple[str, Task]], who: str, here: Collection[str
     return found or [task for _, task in tasks if len(who) >= PREFIX_MIN and task.id.startswith(who)]
 
 
-def told(command: Iterable[str]) -> str:
+def command_text(command: Iterable[str]) -> str:
     """A command in one line, as a shell takes it."""
     text = shlex.join(command)
     return text if len(text) <= TEXT_MAX else text[: TEXT_MAX - 3] + "..."

@@ -19,7 +19,7 @@ from swarm.plan.autoscale import SETTLED_S, Figure
 
 EVERYTHING = ServiceId("*")
 """Somebody looks at all services."""
-LOOK_S = 30.0
+WATCHED_S = 30.0
 """Seconds for which a service is measured after somebody has looked at it."""
 SHOWN_MAX = 2_000
 """Tasks whose figures go to one reader at a time: 100 kB."""
@@ -44,32 +44,32 @@ class Usages:
     scaled: dict[ServiceId, tuple[ScaleMetric, ...]] = field(factory=dict)
     """The metrics of the services that scale by themselves."""
     verdicts: dict[ServiceId, str] = field(factory=dict)
-    """What the last look at each of these found, in words."""
+    """What the last decision on each of these found, in words."""
     version: int = 0
     """Grows when other tasks have to be measured than before."""
-    _looks: dict[ServiceId, float] = field(factory=dict)
+    _watched: dict[ServiceId, float] = field(factory=dict)
     """Until when a service is measured because somebody looked."""
 
     def clear(self) -> None:
         """Forget everything: this manager does not lead any more."""
-        for known in (self.tasks, self.scaled, self.verdicts, self._looks):
+        for known in (self.tasks, self.scaled, self.verdicts, self._watched):
             known.clear()
 
     # --- what is measured --------------------------------------------------------------------------------------------
-    def look(self, services: Iterable[ServiceId], now: float) -> bool:
+    def watch(self, services: Iterable[ServiceId], now: float) -> bool:
         """Somebody looks at these services. Returns whether one of them was not measured."""
         is_new = False
         for service_id in services:
-            is_new |= not ({service_id, EVERYTHING} & self._looks.keys() or service_id in self.scaled)
-            self._looks[service_id] = now + LOOK_S
+            is_new |= not ({service_id, EVERYTHING} & self._watched.keys() or service_id in self.scaled)
+            self._watched[service_id] = now + WATCHED_S
         self.version += is_new
         return is_new
 
     def scale(self, services: Mapping[ServiceId, tuple[ScaleMetric, ...]], now: float) -> None:
-        """These services scale by themselves now. Forgets looks and figures that are too old."""
-        stale = [service_id for service_id, until in self._looks.items() if until <= now]
+        """These services scale by themselves now. Forgets figures that are too old, and what nobody watches any more."""
+        stale = [service_id for service_id, until in self._watched.items() if until <= now]
         for service_id in stale:
-            del self._looks[service_id]
+            del self._watched[service_id]
         self.version += bool(stale) or services != self.scaled
         self.scaled = dict(services)
         self.verdicts = {id: text for id, text in self.verdicts.items() if id in services}
@@ -78,14 +78,14 @@ class Usages:
 
     def measured(self, services: Collection[ServiceId]) -> tuple[tuple[ServiceId, tuple[ScaleMetric, ...]], ...]:
         """Those of a node's services that it has to measure, with their metrics."""
-        if not self._looks and not self.scaled:
+        if not self._watched and not self.scaled:
             return ()
-        is_all = EVERYTHING in self._looks
+        is_all = EVERYTHING in self._watched
         return tuple(
             [
                 (service_id, self.scaled.get(service_id, ()))
                 for service_id in sorted(services)
-                if is_all or service_id in self.scaled or service_id in self._looks
+                if is_all or service_id in self.scaled or service_id in self._watched
             ]
         )
 

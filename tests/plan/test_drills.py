@@ -62,14 +62,14 @@ def test_gaps_are_measured_until_a_successor_runs() -> None:
     [task] = world.tasks("one")
     lost = task.node_id
     course = Course.of(world.store, lost, 100.0)
-    course.look(world.store, 103.0)
+    course.observe(world.store, 103.0)
     assert {(it.name, it.gap_s, it.whole_s) for it in course.report(103.0).services} == {
         ("one", 3.0, None),
         ("four", 0.0, None),
     }
     world.set_node(lost, state=NodeState.DOWN)
     world.pass_time(600)
-    course.look(world.store, 110.0)
+    course.observe(world.store, 110.0)
     course.end(130.0)
     report = course.report(130.0, back_s=2.0, is_over=True)
     assert report.noticed_s == 10.0 and report.stood_still_s == 30.0 and report.back_s == 2.0

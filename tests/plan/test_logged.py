@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.model.events import Event
-from swarm.plan.logged import told
+from swarm.plan.logged import describe_entry
 from tests.plan.world import World, spec
 
 
@@ -17,7 +17,7 @@ def test_each_step_of_a_task_is_told_with_its_reason() -> None:
 
     def both(events: Sequence[Event]) -> None:
         listen(events)
-        lines.extend(told(world.store, events, world.now))
+        lines.extend(describe_entry(world.store, events, world.now))
 
     world.rehearsal.listener = both
     world.create(spec())

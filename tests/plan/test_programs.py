@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.states import TaskState
-from swarm.plan.programs import TEXT_MAX, named_here, task_to_enter, told
+from swarm.plan.programs import TEXT_MAX, command_text, named_here, task_to_enter
 
 HERE = NodeId("here")
 
@@ -94,6 +94,6 @@ def test_the_tasks_that_a_name_means_on_a_worker(who: str, found: list[str]) -> 
 
 @given(st.lists(st.text(max_size=20), min_size=1, max_size=5))
 def test_a_command_is_told_as_a_shell_takes_it(command: list[str]) -> None:
-    text = told(command)
+    text = command_text(command)
     assert len(text) <= TEXT_MAX
     assert text.endswith("...") or shlex.split(text) == command

@@ -10,7 +10,7 @@ from swarm.model.specs import Autoscale, Measure, ResourceRequirements, Resource
 from swarm.model.states import TaskState
 from swarm.model.usage import TaskUsage
 from swarm.plan.autoscale import SETTLED_S, Figure
-from swarm.plan.usage import EVERYTHING, KEPT_S, LOOK_S, Usages, figures
+from swarm.plan.usage import EVERYTHING, KEPT_S, WATCHED_S, Usages, figures
 from tests.plan.world import World, spec
 
 WEB, DB = ServiceId("web"), ServiceId("db")
@@ -20,16 +20,16 @@ METRICS = (ScaleMetric(Measure.COMMAND, 5, "queue"), ScaleMetric(Measure.CPU, 70
 def test_only_what_somebody_looks_at_or_what_scales_is_measured() -> None:
     known = Usages()
     assert known.measured([WEB, DB]) == ()
-    assert known.look([WEB], 0.0) and known.version == 1
-    assert not known.look([WEB], 1.0), "it is measured already"
+    assert known.watch([WEB], 0.0) and known.version == 1
+    assert not known.watch([WEB], 1.0), "it is measured already"
     assert known.measured([WEB, DB]) == ((WEB, ()),)
     known.scale({DB: METRICS}, 2.0)
     assert known.version == 2
     assert known.measured([WEB, DB]) == ((DB, METRICS), (WEB, ()))
-    assert not known.look([DB], 3.0)
-    known.scale({}, 4.0 + LOOK_S)
+    assert not known.watch([DB], 3.0)
+    known.scale({}, 4.0 + WATCHED_S)
     assert known.measured([WEB, DB]) == ()
-    assert known.look([EVERYTHING], 50.0)
+    assert known.watch([EVERYTHING], 50.0)
     assert known.measured([WEB, DB]) == ((DB, ()), (WEB, ()))
 
 

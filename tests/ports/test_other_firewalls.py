@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
-from swarm.ports.packets.other_firewalls import LOOKS
+from swarm.ports.packets.other_firewalls import READ_EVERY
 from swarm.testing.daemons import wait_until
 from tests.ports.spaces import WHY_NOT, Space, new_space
 from tests.ports.stories import tell
@@ -145,7 +145,7 @@ def test_rules_that_come_later_are_respected_by_the_running_node(wired: tuple[Sp
     tool = f"iptables-{kind}"
     if shutil.which(tool) is None:
         pytest.skip(f"{tool} is not installed")
-    looks = 1 if kind == "nft" else LOOKS  # the kernel tells of changes by the newer one
+    looks = 1 if kind == "nft" else READ_EVERY  # the kernel tells of changes by the newer one
     tell(
         server,
         f"""{LEAD}

@@ -59,7 +59,7 @@ REMOVALS = [
 ]
 
 async def is_all_there():
-    plane._looks = THOROUGH_LOOKS - 1  # the next look is a thorough one
+    plane._checks = THOROUGH_EVERY - 1  # the next check is a thorough one
     return await plane.is_whole()
 
 await plane.change({}, leads)

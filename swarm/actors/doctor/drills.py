@@ -114,7 +114,7 @@ class Drills(Actor):
         async with self._stands, trio.open_nursery() as nursery:
             nursery.start_soon(self._measure_leader, manager, course)
             while (now := trio.current_time()) < until:
-                course.look(manager.view(), now)
+                course.observe(manager.view(), now)
                 self._keep(id, course.report(now))
                 await trio.sleep(LOOK_S)
             course.end(now)

@@ -32,7 +32,7 @@ from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.programs import named_here, runs, task_to_enter, told
+from swarm.plan.programs import command_text, named_here, runs, task_to_enter
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Inlet, Ref, Sink
@@ -197,7 +197,7 @@ class Exec(Actor):
         """Record who does what where, beside the program: without a leader it runs all the same."""
         match wanted:
             case Program(command=command):
-                text = told(command)
+                text = command_text(command)
             case Copy(path=path, is_written=is_written):
                 text = f"copies files {'to' if is_written else 'from'} {path}"
             case _:

@@ -54,7 +54,7 @@ class Scaler(Actor):
     def usage(self, request: GetUsage, turn: Turn[tuple[TaskUsage, ...]]) -> None:
         """Answer at once if the services are measured already, else when the first figures may be there."""
         asked = frozenset(request.services[:SERVICES_MAX])
-        is_new = self._usages.look(asked, self._clock.monotonic())
+        is_new = self._usages.watch(asked, self._clock.monotonic())
         self.answer_in_job(turn, self._known, asked, FIRST_FIGURES_S if is_new and request.waits else 0.0)
 
     async def _known(self, services: frozenset[ServiceId], after_s: float) -> tuple[TaskUsage, ...]:

@@ -83,7 +83,7 @@ class Mesh(Actor):
         """Continue after a crash. A new daemon changes nothing until it has heard from the managers."""
         self._underlay.on_change.append(self._note_new_addresses)
         self.job(self._try_out)
-        if self._table.is_told:
+        if self._table.has_full_state:
             self._follow(self._table.ports(), has_new_nodes=True)
 
     async def stopping(self) -> None:
@@ -98,7 +98,7 @@ class Mesh(Actor):
     def take_change(self, message: PortsAssigned, turn: Turn[None]) -> None:
         """Work out the content of the ports that changed."""
         change, former, numbers = message.change, self._me, self._table.hosts().keys()
-        if self._table.is_told:  # tasks that were there before this daemon already accept connections
+        if self._table.has_full_state:  # tasks that were there before this daemon already accept connections
             self._await_newcomers([backend for backend in change.backends if not self._table.knows(backend.id)])
         touched: Iterable[PortKey] = self._table.take(change)
         if self._me != former:
@@ -207,7 +207,7 @@ class Mesh(Actor):
     # --- how it is applied ------------------------------------------------------------------------------------------
     def _apply(self) -> Operation[bool] | None:
         is_used = self._tables.are_used
-        if not self._table.is_told:
+        if not self._table.has_full_state:
             return None
         self._want_tunnels(is_used)
         if is_used and not self._me:

@@ -168,7 +168,7 @@ class Tunnel(Actor):
     async def _complete(self, task: _Task, remotes: Mapping[NodeId, Remote]) -> tuple[Seen, _Task]:
         """Apply a step. New peers get their route first, since the kernel drops packets from addresses without one.
         Returns the devices as last seen, and the state after the step."""
-        devices, seen = self._devices, await self._devices.look()
+        devices, seen = self._devices, await self._devices.inspect()
         if seen and not self._underlay.is_complete:
             return seen, task
         step = next_step(task.me, task.own, tuple(remotes.values()), seen, task.jump.judged(self._clock.now()))
@@ -192,7 +192,7 @@ class Tunnel(Actor):
             return seen, evolve(task, ways=step.ways, ports=ports, open=frozenset())
         await devices.admit()
         if step.open:
-            seen = await devices.look()
+            seen = await devices.inspect()
         return seen, evolve(task, ways=step.ways, ports=ports, open=await self._find_open(task, remotes, seen))
 
     async def _find_open(self, task: _Task, remotes: Mapping[NodeId, Remote], seen: Seen) -> frozenset[NodeId]:

@@ -21,7 +21,7 @@ from swarm.model.codec.changes import decode_groups
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Node, Service, Task
 from swarm.model.store.store import Store
-from swarm.plan.logged import told
+from swarm.plan.logged import describe_entry
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage.files import DiskFiles
 from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore
@@ -89,7 +89,7 @@ def _told(store: Store, entries: Sequence[Entry]) -> Iterator[Told]:
             continue
         _, events = store.apply(decode_groups(entry.data[NUMBER_BYTES:]), Version(entry.index))
         at = max([at, *(_time(event.object) for event in events)])
-        if changes := tuple(told(store, events, at)):
+        if changes := tuple(describe_entry(store, events, at)):
             yield Told(entry.index, entry.term, at, changes)
 
 

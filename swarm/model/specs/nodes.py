@@ -100,7 +100,7 @@ class NodeDescription:
     refuses: tuple[str, ...] = ()
     """Kinds of power over the machine that its operator refuses to all tasks, sorted."""
     devices: tuple[str, ...] = ()
-    """Those of /dev that differ between machines, sorted; see `powers.is_told`."""
+    """Those of /dev that differ between machines, sorted; see `powers.is_described`."""
     drivers: tuple[DriverDescription, ...] = ()
     """The drivers of volumes, sorted by name."""
     guests: tuple[Guest, ...] = ()

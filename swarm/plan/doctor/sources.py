@@ -17,9 +17,9 @@ N = TypeVar("N", IPv4Network, IPv6Network)
 
 SINGLE_MAX = 16
 """Addresses that are written one by one. More are joined to networks that contain no other address."""
-LOOK = "iptables -L INPUT -nv"
+LIST_RULES = "iptables -L INPUT -nv"
 """For nodes without a known address."""
-LOOK_FIREWALLD = "firewall-cmd --list-all"
+LIST_FIREWALLD = "firewall-cmd --list-all"
 
 
 def trusted(kind: str, names: Iterable[str]) -> str:
@@ -45,7 +45,7 @@ def let_in(packets: str, nodes: Iterable[Node], *, has_firewalld: bool = False) 
             fours.add(IPv4Network(parsed))
     if has_firewalld:
         sources = [*_joined(sorted(fours)), *_joined(sorted(sixes))]
-        return trusted("source", sources) if sources else LOOK_FIREWALLD
+        return trusted("source", sources) if sources else LIST_FIREWALLD
     lines = [
         f"{tool} -I INPUT {packets} -s {','.join(sources)} -j ACCEPT"
         for tool, sources in (
@@ -54,7 +54,7 @@ def let_in(packets: str, nodes: Iterable[Node], *, has_firewalld: bool = False) 
         )
         if sources
     ]
-    return "\n".join(lines) or LOOK
+    return "\n".join(lines) or LIST_RULES
 
 
 def _joined(addresses: Sequence[N]) -> list[str]:

@@ -82,7 +82,7 @@ class MeshTable:
     """What a node knows about the mesh."""
 
     def __init__(self) -> None:
-        self.is_told = False
+        self.has_full_state = False
         """Whether the managers have sent the complete state once."""
         self.port = VXLAN_PORT
         """UDP port of the packets between nodes."""
@@ -147,7 +147,7 @@ class MeshTable:
         count = len(self._by_port)
         self.port = change.port or VXLAN_PORT
         if change.is_full:
-            self.is_told = True
+            self.has_full_state = True
             touched.update(self._by_port)
             self.peers.clear()
             self._lines.clear()

@@ -20,7 +20,7 @@ from swarm.model.states import HALTED, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
-from swarm.plan.order.waits import Lookout, Outlook
+from swarm.plan.order.waits import Conditions, Hindrance
 from swarm.plan.services.revise import revise
 
 BEGIN = "begin"
@@ -29,7 +29,7 @@ _FOLLOWED = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 
 @define
 class Watched:
-    """The planner's memory: the services that something waits for. Changed in place, and rebuilt by each look."""
+    """The planner's memory: the services that something waits for. Changed in place, and rebuilt by each plan."""
 
     names: dict[ServiceId, frozenset[str]] = field(factory=dict)
     """For each service that comes after others: their names in lower case, and while tasks wait, also the names that count for
@@ -92,10 +92,10 @@ class OrderPlanner:
                     memory.names[key] = frozenset(needed.service.casefold() for needed in service.spec.after)
                 if group := _follow(view, service, now):
                     groups.append(group)
-                lookout = Lookout(view, now, memory.led_since if self._is_new_leader else NEVER)
-                groups += [(change,) for change in _release(service, memory, lookout)]
-                if lookout.again_at is not None:
-                    wake[key] = lookout.again_at
+                conditions = Conditions(view, now, memory.led_since if self._is_new_leader else NEVER)
+                groups += [(change,) for change in _release(service, memory, conditions)]
+                if conditions.again_at is not None:
+                    wake[key] = conditions.again_at
         return Plan(memory, tuple(groups), wake)
 
 
@@ -113,20 +113,20 @@ def _is_other_state(before: object, after: object) -> bool:
     return before.status.state is not after.status.state or before.description.silent != after.description.silent
 
 
-def _release(service: Service, memory: Watched, lookout: Lookout) -> Iterable[Advance]:
+def _release(service: Service, memory: Watched, conditions: Conditions) -> Iterable[Advance]:
     """What changes for the service's tasks that wait."""
-    view = lookout.view
-    known: dict[RevisionNumber, Outlook] = {}
+    view = conditions.view
+    known: dict[RevisionNumber, Hindrance] = {}
     for task in view.tasks_of_service(service.id):
         if not task.waits_for or not task.is_live or task.status.state.is_terminal:
             continue
         if task.revision not in known:
             spec = view.spec_of(task) or service.spec
-            known[task.revision] = lookout.outlook(spec)
+            known[task.revision] = conditions.hindrance_of(spec)
             names, ids = _all_needed(view, spec)
             memory.names[service.id] = memory.names.get(service.id, frozenset()) | names
             memory.ids[service.id] = memory.ids.get(service.id, frozenset()) | ids
-        if change := _next_of(task, known[task.revision], lookout.now):
+        if change := _next_of(task, known[task.revision], conditions.now):
             yield change
 
 
@@ -145,7 +145,7 @@ def _all_needed(view: StoreView, spec: ServiceSpec) -> tuple[frozenset[str], fro
     return frozenset(names), frozenset(ids)
 
 
-def _next_of(task: Task, found: Outlook, now: Instant) -> Advance | None:
+def _next_of(task: Task, found: Hindrance, now: Instant) -> Advance | None:
     """What becomes of a task that waits: it may start, fails with what it waits for, or has another text."""
     if found.waits_for and found.waits_for != task.waits_for and not found.failure:
         return Advance(task.id, waits_for=found.waits_for)

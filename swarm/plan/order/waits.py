@@ -28,7 +28,7 @@ _RUNNING = TaskState.RUNNING
 
 
 @frozen
-class Outlook:
+class Hindrance:
     """What keeps tasks from starting. Both texts are empty when they may."""
 
     waits_for: str = ""
@@ -37,37 +37,37 @@ class Outlook:
     """Why waiting is in vain: a job's run has failed for good."""
 
 
-MAY_START = Outlook()
+MAY_START = Hindrance()
 
 
 @define
-class Lookout:
-    """Looks at what services come after, at one moment."""
+class Conditions:
+    """Checks what services come after, at one moment."""
 
     view: StoreView
     now: Instant
     led_since: Instant = NEVER
     """When this leader began to lead."""
     again_at: Instant | None = None
-    """When a task that was looked at will count although nothing else changes."""
-    _completions: dict[ServiceId, Outlook] = field(factory=dict)
+    """When a task that was checked will count although nothing else changes."""
+    _completions: dict[ServiceId, Hindrance] = field(factory=dict)
     """What was found about jobs that have to complete."""
 
-    def outlook(self, spec: ServiceSpec) -> Outlook:
-        """The outlook of the tasks of a service with this spec."""
-        found = [one for needed in spec.after if (one := self._look(needed)) != MAY_START]
+    def hindrance_of(self, spec: ServiceSpec) -> Hindrance:
+        """What keeps the tasks of a service with this spec from starting."""
+        found = [one for needed in spec.after if (one := self._check(needed)) != MAY_START]
         failure = next((one.failure for one in found if one.failure), "")
         texts = dict.fromkeys([text for one in found for text in one.waits_for.split("; ")])  # two ways may lead to one
-        return Outlook("; ".join(texts), failure) if found else MAY_START
+        return Hindrance("; ".join(texts), failure) if found else MAY_START
 
     def unmet(self, spec: ServiceSpec) -> list[Dependency]:
         """What the service comes after and is not there yet."""
-        return [needed for needed in spec.after if self._look(needed) != MAY_START]
+        return [needed for needed in spec.after if self._check(needed) != MAY_START]
 
-    def _look(self, needed: Dependency) -> Outlook:
+    def _check(self, needed: Dependency) -> Hindrance:
         service = self.view.service_named(needed.service)
         if service is None:
-            return Outlook(f"{needed.service}: there is no such service") if needed.is_required else MAY_START
+            return Hindrance(f"{needed.service}: there is no such service") if needed.is_required else MAY_START
         name = service.spec.name
         if needed.condition is StartCondition.COMPLETED:
             if service.id not in self._completions:
@@ -77,20 +77,22 @@ class Lookout:
         wanted = max(1, self._wanted(service))
         running = self._count_running(self.view.tasks_of_service(service.id))
         if needed.condition is StartCondition.STARTED:
-            return Outlook(f"{name}: 0 of {wanted} running") if not running else MAY_START
+            return Hindrance(f"{name}: 0 of {wanted} running") if not running else MAY_START
         wanted = needed.healthy or wanted
-        return Outlook(f"{name}: {running} of {wanted} healthy") if running < wanted else MAY_START
+        return Hindrance(f"{name}: {running} of {wanted} healthy") if running < wanted else MAY_START
 
-    def _completion(self, service: Service) -> Outlook:
+    def _completion(self, service: Service) -> Hindrance:
         """A migration that has completed says nothing of its database, which may have gone since. So what the job itself
         comes after has to be there, too."""
         name = service.spec.name
         if not is_job(service.spec):
-            return Outlook(f"{name}: it is no job, and never completes")
+            return Hindrance(f"{name}: it is no job, and never completes")
         run = verdict_of(self.view, service)
         if run.has_completed:
-            return self.outlook(service.spec)
-        return Outlook(f"{name}: {run.done} of {max(1, run.total)} completed", run.failure and f"{name} {run.failure}")
+            return self.hindrance_of(service.spec)
+        return Hindrance(
+            f"{name}: {run.done} of {max(1, run.total)} completed", run.failure and f"{name} {run.failure}"
+        )
 
     def _wanted(self, service: Service) -> int:
         mode = service.spec.mode
@@ -113,10 +115,10 @@ class Lookout:
             return False
         if spec is not None and spec.task.runtime_kind in node.description.silent:
             return False
-        told_at = task.status.applied_at if task.status.applied_at <= self.now else NEVER
+        reported_at = task.status.applied_at if task.status.applied_at <= self.now else NEVER
         waits = ((self.led_since, LED_S), (min(node.status.since, self.now), REPORT_S))
         counts_at = max(
-            [Instant(since + wait_s) for since, wait_s in waits if since and told_at < since], default=NEVER
+            [Instant(since + wait_s) for since, wait_s in waits if since and reported_at < since], default=NEVER
         )
         if counts_at <= self.now:
             return True

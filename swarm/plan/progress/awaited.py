@@ -8,7 +8,7 @@ from typing import Protocol, TypeAlias
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.plan.order.waits import Lookout
+from swarm.plan.order.waits import Conditions
 from swarm.plan.slices import Slices
 
 
@@ -36,7 +36,7 @@ def may_come(
     known: Known,
 ) -> Slices[bool]:
     """Whether all that the service comes after is there or makes progress. A service that is as it is wanted makes none."""
-    for needed in Lookout(view, now).unmet(spec):
+    for needed in Conditions(view, now).unmet(spec):
         other = view.service_named(needed.service)
         if other is None:
             return False

@@ -72,8 +72,8 @@ def progress_in_slices(
     is_steady = view.changes_of_service(service_id) == changes
     ctx = ServiceContext(PlanDraft(view, now, _NoIds()), service)
     count = Count()
-    for looked_at, _ in enumerate(chain(count_slots(ctx, tasks, count), note_waits(ctx, count)), 1):
-        if looked_at % SLICE == 0:
+    for examined, _ in enumerate(chain(count_slots(ctx, tasks, count), note_waits(ctx, count)), 1):
+        if examined % SLICE == 0:
             yield
     if count.prospects.waiting and (yield from may_come(view, service.spec, now, progress_in_slices, known)):
         count.prospects.coming += 1
@@ -105,9 +105,9 @@ def tasks_in_slices(view: StoreView, service_id: ServiceId) -> Slices[list[Task]
     """The service's tasks, ordered by slot, then creation."""
     slots = view.slots_of_service(service_id)
     tasks: list[Task] = []
-    for looked_at, number in enumerate(tuple(slots), 1):
+    for examined, number in enumerate(tuple(slots), 1):
         tasks += slots.get(number, ())
-        if looked_at % LISTED == 0:
+        if examined % LISTED == 0:
             yield
     return tasks
 

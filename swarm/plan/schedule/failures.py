@@ -12,10 +12,10 @@ from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
 
-LOOK_BACK_S = 300.0
+RECENT_S = 300.0
 """Seconds for which a failure counts, as in SwarmKit."""
 FAULTY_FROM = 5
-"""Failures within `LOOK_BACK_S` that make a node faulty for a group."""
+"""Failures within `RECENT_S` that make a node faulty for a group."""
 REMEMBERED_MAX = 100_000
 """Most failures that are kept, about 20 MB; the oldest are dropped first."""
 
@@ -41,9 +41,9 @@ class Failures:
             self._forget_oldest()
 
     def expire(self, now: Instant) -> Iterable[NodeId]:
-        """Drop failures older than `LOOK_BACK_S`. Returns the nodes that may no longer be faulty for a group."""
+        """Drop failures older than `RECENT_S`. Returns the nodes that may no longer be faulty for a group."""
         cured: list[NodeId] = []
-        while self._order and self._order[0][0] <= now - LOOK_BACK_S:
+        while self._order and self._order[0][0] <= now - RECENT_S:
             before = len(self.by_group[self._order[0][1]][self._order[0][2]])
             node_id = self._forget_oldest()
             if before >= FAULTY_FROM:

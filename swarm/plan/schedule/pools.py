@@ -98,26 +98,26 @@ class Pool:
         """
         if self._cursor < self.fleet.log_start:
             self._start()
-        looked_at = 0
+        examined = 0
         if self._building:
             for index in self._todo:
                 self._judge(index, view, building=True)
-                looked_at += 1
-                if looked_at >= nodes_max:
-                    return looked_at
+                examined += 1
+                if examined >= nodes_max:
+                    return examined
             self._building = False
             for leaf in self.leaves.values():
                 heapify(leaf.heap)
         behind = self.fleet.log_end - self._cursor
         if behind:
             first = self._cursor - self.fleet.log_start
-            changed = dict.fromkeys(self.fleet.log[first : first + nodes_max - looked_at])
-            self._cursor += min(behind, nodes_max - looked_at)
+            changed = dict.fromkeys(self.fleet.log[first : first + nodes_max - examined])
+            self._cursor += min(behind, nodes_max - examined)
             self.changes += 1
             for index in changed:
                 self._judge(index, view)
-            looked_at += min(behind, nodes_max - looked_at)
-        return looked_at
+            examined += min(behind, nodes_max - examined)
+        return examined
 
     def _judge(self, index: int, view: StoreView, building: bool = False) -> None:
         """Filter one node, and add it, remove it or lower its entry."""

@@ -46,9 +46,9 @@ class NodeCondition(Enum):
     """Gone, down, or unreachable for longer than the service tolerates."""
 
 
-_Outlook: TypeAlias = "tuple[NodeCondition, Instant | None]"
+_Judged: TypeAlias = "tuple[NodeCondition, Instant | None]"
 """A node's condition, and when its tasks will count as lost."""
-_WELL: _Outlook = (NodeCondition.FINE, None)
+_WELL: _Judged = (NodeCondition.FINE, None)
 
 
 @define
@@ -104,7 +104,7 @@ class ServiceContext:
     is_halted: bool = field(init=False)
     """An update or rollback is paused. Then nothing is replaced until the user decides."""
     rolling_back: bool = field(init=False)
-    _seen: dict[NodeId, _Outlook] = field(factory=dict, init=False)
+    _seen: dict[NodeId, _Judged] = field(factory=dict, init=False)
     _matches: dict[RevisionNumber, Callable[[Task], bool]] = field(factory=dict, init=False)
     _need: Need | None = field(default=None, init=False)
 
@@ -151,15 +151,15 @@ class ServiceContext:
     # --- nodes -----------------------------------------------------------------------------------------------------
     def place(self, node_id: NodeId) -> NodeCondition:
         """The present state of the node for a task of this service."""
-        return self._outlook(node_id)[0]
+        return self._judged(node_id)[0]
 
     def next_loss(self, node_id: NodeId) -> Instant | None:
         """When the node's tasks will count as lost if its state does not change. None if they will not."""
-        return self._outlook(node_id)[1]
+        return self._judged(node_id)[1]
 
     def is_well(self, node_id: NodeId) -> bool:
         """Whether a task on the node can stay there, with no loss expected. True for a task without a node."""
-        return self._outlook(node_id) == _WELL
+        return self._judged(node_id) == _WELL
 
     def stops_stuck(self, node_id: NodeId) -> bool:
         """Whether the node is drained, and its tasks stop also when they fit on no other one."""
@@ -171,13 +171,13 @@ class ServiceContext:
         name = node_name(self.view, node_id)
         return short(name) if name == node_id else name
 
-    def _outlook(self, node_id: NodeId) -> _Outlook:
+    def _judged(self, node_id: NodeId) -> _Judged:
         known = self._seen.get(node_id)
         if known is None:
             known = self._seen[node_id] = self._judge_node(self.view.node(node_id)) if node_id else _WELL
         return known
 
-    def _judge_node(self, node: Node | None) -> _Outlook:
+    def _judge_node(self, node: Node | None) -> _Judged:
         if node is None:
             return NodeCondition.LOST, None
         lost_at = self.lost_at(node.status)

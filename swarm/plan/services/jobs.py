@@ -117,7 +117,7 @@ def _run(work: Work, mode: ReplicatedJob) -> Slices[None]:
         while known or (unseen and not draft.is_spent):
             number = (known or unseen).popleft()
             draft.slots_left -= 1
-            progress = look_after(ctx, _slot_at(ctx, number))
+            progress = repair_slot(ctx, _slot_at(ctx, number))
             (active.add if progress is SlotProgress.ACTIVE else active.discard)(number)
             if progress is SlotProgress.FREE:
                 free = min(free, number)
@@ -188,7 +188,7 @@ def _plan_nodes(ctx: ServiceContext, slots: Mapping[SlotId, Collection[Task]]) -
         standing = standing_of(ctx, ctx.view.node(slot.node))
         if evict(ctx, slot, standing) or standing in (Standing.SILENT, Standing.PAUSED):
             continue
-        if look_after(ctx, slot) is SlotProgress.FREE and standing is Standing.OPEN:
+        if repair_slot(ctx, slot) is SlotProgress.FREE and standing is Standing.OPEN:
             name = ctx.name_of(slot.node)
             reason = because(ReasonCode.JOB, f"one run on every node: node {name} had none")
             ctx.draft.spend(new_task(ctx, slot, reason))
@@ -196,7 +196,7 @@ def _plan_nodes(ctx: ServiceContext, slots: Mapping[SlotId, Collection[Task]]) -
 
 # --- schedules -----------------------------------------------------------------------------------------------------
 def _several_runs(work: Work) -> Slices[None]:
-    """Look after each run of a schedule that goes on: none between two of them, several if they may overlap. What is left of the
+    """Plan each run of a schedule that goes on: none between two of them, several if they may overlap. What is left of the
     others stops."""
     work.take_changed()
     service, draft = work.ctx.service, work.draft
@@ -209,7 +209,7 @@ def _several_runs(work: Work) -> Slices[None]:
         ctx = ServiceContext(draft, evolve(service, job_iteration=iteration))
         if isinstance(service.spec.mode, ReplicatedJob):
             numbers = map(int, ctx.view.slots_of_service(service.id))
-            active = {number for number in numbers if look_after(ctx, _slot_at(ctx, number)) is SlotProgress.ACTIVE}
+            active = {number for number in numbers if repair_slot(ctx, _slot_at(ctx, number)) is SlotProgress.ACTIVE}
             _fill(ctx, service.spec.mode, active, 0)
         else:
             _plan_nodes(ctx, {ON_NODE + node_id: tasks for node_id, tasks in ctx.tasks_by_node().items()})
@@ -219,7 +219,7 @@ def _several_runs(work: Work) -> Slices[None]:
 
 
 # --- one slot ------------------------------------------------------------------------------------------------------
-def look_after(ctx: ServiceContext, slot: Slot) -> SlotProgress:
+def repair_slot(ctx: ServiceContext, slot: Slot) -> SlotProgress:
     """Restart, move or promote the slot's task. Returns the slot's progress afterwards."""
     progress = progress_of(slot)
     over = [task for task in slot.live if task.status.state.is_terminal]

@@ -92,9 +92,9 @@ def follow(work: Work, rollout: Rollout) -> Slices[None]:
     while not is_done:
         yield from work.rest()
         ctx, named = work.ctx, work.take_changed()
-        looked_at = named.union(rollout.open if ITSELF in named else rollout.later) - {ITSELF}
+        examined = named.union(rollout.open if ITSELF in named else rollout.later) - {ITSELF}
         slots: list[Slot] = []
-        for slot_id in sorted(looked_at, key=lambda id: (len(id), id)):
+        for slot_id in sorted(examined, key=lambda id: (len(id), id)):
             slot = rollout.slot_at(ctx, slot_id)
             if slot is None or not slot.tasks:
                 continue
@@ -104,8 +104,8 @@ def follow(work: Work, rollout: Rollout) -> Slices[None]:
             need = need_of_slot(ctx, slot.tasks)
             if need is SlotNeed.EXAMINE or (need is SlotNeed.UPDATE_LATER and slot_id in rollout.open):
                 slots.append(slot)
-        rollout.open -= looked_at
-        rollout.busy -= looked_at
+        rollout.open -= examined
+        rollout.busy -= examined
         is_done = roll(ctx, rollout, slots, complete=False)
 
 

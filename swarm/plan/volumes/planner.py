@@ -23,8 +23,8 @@ from swarm.plan.aside import about
 from swarm.plan.base import Plan
 from swarm.plan.volumes.homes import LocalVolume, recorded, volumes_of
 
-LOOK_AGAIN_S = 60.0
-"""Seconds between two looks whether the last manager was upgraded."""
+CHECK_AGAIN_S = 60.0
+"""Seconds between two checks whether the last manager was upgraded."""
 
 
 @frozen
@@ -72,7 +72,7 @@ class VolumesPlanner:
         if not memory.is_known:
             memory = VolumesMemory(memory.aside, _is_known(view))
         if not memory.is_known:
-            return Plan(memory, wake=dict.fromkeys(keys, Instant(now + LOOK_AGAIN_S)))
+            return Plan(memory, wake=dict.fromkeys(keys, Instant(now + CHECK_AGAIN_S)))
         groups: list[Group] = []
         for name, volume in found.items():
             with about(volume.service_id):

@@ -67,14 +67,14 @@ def read_devices(route: socket.socket) -> dict[str, Device]:
     """All devices by name. `route` is a socket of the family AF_NETLINK. Raises `OSError`."""
     addresses: defaultdict[int, set[str]] = defaultdict(set)
     for message in netlink.ask(route, 0, NetlinkMessage(_GET_ADDRESSES, bytes(_ADDRESS_HEAD.size)), netlink.DUMP):
-        told = attributes(message.body[_ADDRESS_HEAD.size :])
-        addresses[_ADDRESS_HEAD.unpack_from(message.body)[0]].add(_address(told.get(_LOCAL) or told.get(_ADDRESS)))
+        fields = attributes(message.body[_ADDRESS_HEAD.size :])
+        addresses[_ADDRESS_HEAD.unpack_from(message.body)[0]].add(_address(fields.get(_LOCAL) or fields.get(_ADDRESS)))
     links = {}
     for message in netlink.ask(route, 0, NetlinkMessage(_GET_LINKS, bytes(_LINK_HEAD.size)), netlink.DUMP):
         index, flags, _ = _LINK_HEAD.unpack_from(message.body)
         links[index] = flags, attributes(message.body[_LINK_HEAD.size :])
-    names = {index: _text(told[_NAME]) for index, (_, told) in links.items()}
-    found = [_device(flags, told, names, addresses[index]) for index, (flags, told) in links.items()]
+    names = {index: _text(fields[_NAME]) for index, (_, fields) in links.items()}
+    found = [_device(flags, fields, names, addresses[index]) for index, (flags, fields) in links.items()]
     return {device.name: device for device in found}
 
 
@@ -90,8 +90,8 @@ def read_neighbours(route: socket.socket, family: int, device: str) -> frozenset
     found = []
     for message in netlink.ask(route, family, NetlinkMessage(_GET_NEIGHBOURS, head), netlink.DUMP):
         if _NEIGHBOUR_HEAD.unpack_from(message.body)[0] == index:
-            told = attributes(message.body[_NEIGHBOUR_HEAD.size :])
-            found.append((told.get(_NEIGHBOUR_MAC, b"").hex(":"), _address(told.get(_NEIGHBOUR_ADDRESS))))
+            fields = attributes(message.body[_NEIGHBOUR_HEAD.size :])
+            found.append((fields.get(_NEIGHBOUR_MAC, b"").hex(":"), _address(fields.get(_NEIGHBOUR_ADDRESS))))
     return frozenset(pair for pair in found if pair[1])
 
 
@@ -99,23 +99,23 @@ def _index_of(route: socket.socket, device: str) -> int:
     """The kernel's number of a device; 0 if there is none."""
     asked = NetlinkMessage(_GET_LINKS, bytes(_LINK_HEAD.size) + netlink.text(_NAME, device))
     try:
-        (told,) = netlink.ask(route, 0, asked, netlink.ACK)
+        (answer,) = netlink.ask(route, 0, asked, netlink.ACK)
     except OSError as error:
         if error.errno == errno.ENODEV:
             return 0
         raise
-    return int(_LINK_HEAD.unpack_from(told.body)[0])
+    return int(_LINK_HEAD.unpack_from(answer.body)[0])
 
 
-def _device(flags: int, told: Mapping[int, bytes], names: Mapping[int, str], addresses: Iterable[str]) -> Device:
-    info = attributes(told.get(_INFO, b""))
+def _device(flags: int, fields: Mapping[int, bytes], names: Mapping[int, str], addresses: Iterable[str]) -> Device:
+    info = attributes(fields.get(_INFO, b""))
     kind, port_of = _text(info.get(_KIND, b"")), attributes(info.get(_PORT_DATA, b""))
     tunnel, bridge = [attributes(info.get(_DATA, b"")) if kind == each else {} for each in (TUNNEL, BRIDGE)]
     return Device(
-        _text(told[_NAME]),
-        _number(told.get(_MTU)),
+        _text(fields[_NAME]),
+        _number(fields.get(_MTU)),
         bool(flags & _IS_UP),
-        names.get(_number(told.get(_MASTER)), ""),
+        names.get(_number(fields.get(_MASTER)), ""),
         frozenset(addresses),
         source=_address(tunnel.get(_SOURCE_4) or tunnel.get(_SOURCE_6)),
         port=int.from_bytes(tunnel.get(_PORT, b""), "big"),
@@ -123,8 +123,8 @@ def _device(flags: int, told: Mapping[int, bytes], names: Mapping[int, str], add
         is_filtered_ipv6=any(bridge.get(_FILTERS_6, b"")),
         is_hairpin=any(port_of.get(_HAIRPIN, b"")),
         kind=kind,
-        mac=told.get(_MAC, b"").hex(":"),
-        alias=_text(told.get(_ALIAS, b"")),
+        mac=fields.get(_MAC, b"").hex(":"),
+        alias=_text(fields.get(_ALIAS, b"")),
     )
 
 

@@ -20,7 +20,7 @@ from swarm.ports.network.tools import path_of, run_tool
 from swarm.ports.storage.disk import read_bytes
 
 Admissions: TypeAlias = Mapping[Family, Collection[Admission]]
-LOOKS = 6
+READ_EVERY = 6
 """Every sixth call reads the rules where the older iptables has some, since the kernel does not tell of its changes."""
 
 
@@ -46,7 +46,7 @@ class OtherFirewalls:
         older = {family for family in Family if self._inside or _has_older_rules(family)}
         seen = (wanted, own, older, b"" if self._inside else netlink.generation())
         self._calls += 1
-        if seen == self._seen and seen[-1] and not (older and self._calls % LOOKS == 0):
+        if seen == self._seen and seen[-1] and not (older and self._calls % READ_EVERY == 0):
             return False
         self._seen = None
         async with _CHANGING:

@@ -46,10 +46,10 @@ class RuleNews:
                 if error.errno == errno.ENOBUFS:
                     return
                 raise
-            if self._is_told(data):
+            if self._has_removal(data):
                 return
 
-    def _is_told(self, data: bytes) -> bool:
+    def _has_removal(self, data: bytes) -> bool:
         return any(
             message.kind == _TABLE_REMOVED and attributes(message.body).get(_NAME) in self._names
             for message in netlink.messages(data)

@@ -47,7 +47,7 @@ TRIAL_S_MAX = 10.0
 """For so long, a node that starts waits for the machine to examine the rules."""
 ACCEPT_S = 1.0
 """Seconds after which a program that has not accepted a connection counts as not ready."""
-THOROUGH_LOOKS = 6
+THOROUGH_EVERY = 6
 """Every sixth check includes routes, since these need commands to run."""
 _RESERVED = (Protocol.TCP, Protocol.UDP)
 _RULES = RuleTable("ip", TABLE, (Map.PORTS, Map.HERE, Map.ADDRESSES, Map.TARGETS, Map.GATEWAYS, Map.CIRCLES))
@@ -75,7 +75,7 @@ class SystemDataPlane:
         self._addresses: frozenset[str] = frozenset()
         self._refused: Mapping[PortKey, str] = {}
         self._relay = RelayProcess(is_ipv6_only=True)
-        self._looks = 0
+        self._checks = 0
         self._size = TableSize()
         """What the tables should hold at least."""
 
@@ -171,10 +171,10 @@ class SystemDataPlane:
                 return False
             with suppress(OSError):  # the networks' addresses may have held the flows until now
                 self._guard.open()
-            self._looks += 1
+            self._checks += 1
             if self._place is not None:
                 await self._admit()
-                if self._looks % THOROUGH_LOOKS == 0:
+                if self._checks % THOROUGH_EVERY == 0:
                     await self._admit_senders()
                     if not await mesh_links.has_ways(self._place) or not await machine_settings.are_on():
                         return False

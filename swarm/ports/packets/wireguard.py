@@ -72,7 +72,7 @@ class TunnelDevices(Protocol):
         """The addresses of this machine. Other nodes at one of them share its devices and need no tunnel."""
         ...
 
-    async def look(self) -> Seen:
+    async def inspect(self) -> Seen:
         """The present devices with their peers."""
         ...
 
@@ -182,7 +182,7 @@ class WireGuard:
         """The addresses of all devices."""
         return frozenset(address for device in (await self._links.devices()).values() for address in device.addresses)
 
-    async def look(self) -> Seen:
+    async def inspect(self) -> Seen:
         """The present devices with their peers."""
         printed = await self._run("wg", "show", "all", "dump")
         with understood("the output of `wg show all dump`"):

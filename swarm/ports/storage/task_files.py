@@ -145,8 +145,8 @@ class DiskTaskFiles:
                 return better
             except OSError as error:
                 why.append(f"{better} cannot be used ({error.strerror})")
-        told = "; ".join(why) or "there is no memory file system for them"
-        log.warning("secrets and configs of tasks are written to the disk, %s: %s", root, told)
+        reasons = "; ".join(why) or "there is no memory file system for them"
+        log.warning("secrets and configs of tasks are written to the disk, %s: %s", root, reasons)
         with suppress(OSError):  # writing there will report the error
             _make_own(root)
         return root

@@ -91,7 +91,7 @@ class Sender:
         work.out += _line({"base": 0 if known is None else have, "number": number})
         with closing(work), closing(walk(self.root)) as tree:
             for found in tree:
-                yield from work.look_at(found)
+                yield from work.send(found)
                 yield from work.due()
             if is_moment:
                 yield work.part()
@@ -118,7 +118,7 @@ class _Pass:
         self._twins: list[tuple[str, str, dict[str, Any]]] = []
         self._clones: list[tuple[str, IO[bytes], int, dict[str, Any], bytes]] = []
 
-    def look_at(self, found: Found) -> Iterator[bytes]:
+    def send(self, found: Found) -> Iterator[bytes]:
         """Send a file, directory or link. Sockets, pipes and devices belong to processes and machines."""
         info = found.info
         about: dict[str, Any] = {
@@ -215,13 +215,13 @@ def _stamp(opened: IO[bytes], about: dict[str, Any], *, is_synced: bool) -> tupl
 
     While programs wait nothing is synced. So what such a pass sends is looked at again by the next one.
     """
-    looked_at = time.time_ns()
+    checked_at = time.time_ns()
     if is_synced:
         os.fsync(opened.fileno())
     info = os.fstat(opened.fileno())
     times = info.st_mtime_ns, info.st_ctime_ns
     about |= {"size": info.st_size, "time": info.st_mtime_ns}
-    return (info.st_ino, info.st_size, *times) if max(times) < looked_at - YOUNG_NS else ()
+    return (info.st_ino, info.st_size, *times) if max(times) < checked_at - YOUNG_NS else ()
 
 
 @define

@@ -33,7 +33,7 @@ from swarm.ports.system.processes import (
 PART_BYTES = 64 * 1024
 END_S = 3.0
 """Seconds that processes have to end once they were told that their terminal is gone."""
-LOOK_S = 0.02
+POLL_S = 0.02
 REST_S = 0.2
 """Seconds to read what a program wrote just before its end. A process that it left behind may keep the output open."""
 
@@ -174,7 +174,7 @@ async def end_session(leader: ProcessId) -> None:
         _signal(_members(leader.pid), number)
     with trio.move_on_after(END_S):
         while _members(leader.pid):  # noqa: ASYNC110 - nothing tells when a session is empty
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
         return
     _signal(_members(leader.pid), signal.SIGKILL)
     with trio.move_on_after(END_S):

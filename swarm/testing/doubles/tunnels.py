@@ -153,7 +153,7 @@ class MemoryTunnels:
         await trio.lowlevel.checkpoint()
         return frozenset([self.host])
 
-    async def look(self) -> Seen:
+    async def inspect(self) -> Seen:
         await trio.lowlevel.checkpoint()
         for name in tuple(self.devices):
             self.wire.shake_hands(TunnelDevice(self, name))

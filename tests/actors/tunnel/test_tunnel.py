@@ -31,7 +31,7 @@ async def test_all_keys_are_replaced_under_load_and_no_datagram_is_lost(three: l
 async def test_tunnels_end_with_a_node_and_are_made_again_when_they_were_deleted(three: list[Box]) -> None:
     async with open_scope("test") as scope, cluster(scope, three) as managers:
         await until(lambda: all_reached(three), "all nodes reach each other")
-        device = next(iter(await three[0].devices.look()))
+        device = next(iter(await three[0].devices.inspect()))
         three[0].ip("link", "delete", device)
         three[0].underlay.want("mesh", Wanted(three[0].number, ports=frozenset({4790})))  # has it look at once
         await until(lambda: device in three[0].ip("link"), "the device is there again")
@@ -52,12 +52,12 @@ async def test_tunnels_end_with_a_node_and_are_made_again_when_they_were_deleted
         left = managers.boxes
         await until(lambda: not any(node.underlay.is_reached(gone.id) for node in left), "the removed node is off")
         for node in left:
-            peers = [key for device in (await node.devices.look()).values() for key in device.peers]
+            peers = [key for device in (await node.devices.inspect()).values() for key in device.peers]
             assert len(peers) == 1 and gone.store.keys[0].public not in peers
 
         assert gone.tunnel is not None
         await gone.tunnel.ask(LeaveTunnels(), timeout_s=20)
-        assert await gone.devices.look() == {}
+        assert await gone.devices.inspect() == {}
         assert "10.127" not in gone.ip("route") and not await gone.links.has_table("inet", "swarm-tunnel")
 
 

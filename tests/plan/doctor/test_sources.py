@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus
-from swarm.plan.doctor.sources import LOOK, let_in
+from swarm.plan.doctor.sources import LIST_RULES, let_in
 
 
 def of(*addresses: str) -> str:
@@ -24,7 +24,7 @@ def test_each_family_of_addresses_has_its_own_command() -> None:
 
 
 def test_nodes_without_an_address_open_nothing() -> None:
-    assert of("") == of() == LOOK
+    assert of("") == of() == LIST_RULES
 
 
 @given(st.sets(st.integers(0, 600), min_size=1, max_size=200))

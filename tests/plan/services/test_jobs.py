@@ -15,7 +15,7 @@ from swarm.model.specs import GlobalJob, Mode, Placement, ReplicatedJob, Restart
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.plan.services import jobs
 from swarm.plan.services.context import ServiceContext
-from swarm.plan.services.jobs import JobsPlanner, SlotProgress, look_after
+from swarm.plan.services.jobs import JobsPlanner, SlotProgress, repair_slot
 from swarm.plan.services.keys import slot_key
 from swarm.plan.services.slots import Slot
 from tests.plan.world import CountingIds, World, nothing_to_do, spec
@@ -245,9 +245,9 @@ def test_the_end_of_one_of_many_costs_a_look_at_its_slot(monkeypatch: pytest.Mon
 
     def counted(ctx: ServiceContext, slot: Slot) -> SlotProgress:
         looks.append(slot.number)
-        return look_after(ctx, slot)
+        return repair_slot(ctx, slot)
 
-    monkeypatch.setattr(jobs, "look_after", counted)
+    monkeypatch.setattr(jobs, "repair_slot", counted)
     for end in range(1, 200):
         world.report(f"t{end}", TaskState.COMPLETE)
         world.settle()

@@ -56,7 +56,7 @@ def old_records_are_believed() -> list[Patch]:
 
 def unhealthy_is_good_enough() -> list[Patch]:
     """A service counts as soon as it has tasks."""
-    return [(waits.Lookout, "_count_running", lambda self, tasks: len(tasks))]
+    return [(waits.Conditions, "_count_running", lambda self, tasks: len(tasks))]
 
 
 def nobody_is_told_that_it_came() -> list[Patch]:

@@ -183,7 +183,7 @@ async def follow_cluster(
             events = kept.latest(view, EVENTS_MAX) if begins else kept.after(sent_until)[-EVENTS_MAX:]
             sent_until = kept.newest
             began = clock.monotonic()
-            usages.look([EVERYTHING], began)
+            usages.watch([EVERYTHING], began)
             used, measured = usages.since(measured), began
             if not touched and not events and not begins and not used:
                 continue

@@ -34,7 +34,7 @@ from swarm.model.ids import TaskId
 from swarm.model.objects import Task
 from swarm.model.people import Access, Person, owns
 from swarm.model.quote import brief
-from swarm.plan.programs import told
+from swarm.plan.programs import command_text
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.programs import RunProgram
 
@@ -137,7 +137,7 @@ class PersonsFront:
         made = await elsewhere.make_program(evolve(request, body=ReadBody(body)), task.node_id)
         if isinstance(made, Response) and made.status < 300:
             self.programs.own(json_of(made)["Id"], person)
-            self.note(task.id, told(command))
+            self.note(task.id, command_text(command))
         return made
 
     async def _program(self, request: HttpRequest, person: Person, is_admin: bool) -> Answer | None:

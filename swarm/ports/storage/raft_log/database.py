@@ -5,7 +5,7 @@ still needed for.
 
 SQLite runs in WAL mode with synchronous=FULL, which takes one flush per statement. The file is locked while it is open.
 Reading checks SQLite's own structure, the seal of each record (which is bound to its place), and that rows and entries
-have no gaps. `wal_look.py` tells a torn last write from damage before SQLite opens the file, and `end.py` knows how
+have no gaps. `wal.py` tells a torn last write from damage before SQLite opens the file, and `end.py` knows how
 long the log was. This module never interprets an entry.
 """
 
@@ -34,7 +34,7 @@ from swarm.ports.storage.raft_log.snapshot_files import SnapshotFiles
 from swarm.ports.storage.raft_log.store import Gap, LogBatch, Recovered
 from swarm.ports.storage.raft_log.tail import FILE_NAME as TAIL_NAME
 from swarm.ports.storage.raft_log.tail import take_over_tail
-from swarm.ports.storage.raft_log.wal_look import look_into_wal
+from swarm.ports.storage.raft_log.wal import check_wal
 from swarm.ports.storage.seal import Sealer
 from swarm.ports.storage.sqlite_damage import READ_ERRORS, check_tables, is_damage
 from swarm.ports.storage.sqlite_transaction import Transaction
@@ -73,7 +73,7 @@ class LogDatabase:
             raise RuntimeError("the log store is open already")
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         mark, boot = self._end_file.read(), boot_id()
-        repaired = look_into_wal(self._path, mark, boot)
+        repaired = check_wal(self._path, mark, boot)
         if repaired:
             self._end_file.doubt(mark, boot)
         try:
