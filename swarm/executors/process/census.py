@@ -16,7 +16,7 @@ from swarm.ports import threads
 from swarm.ports.system import processes
 from swarm.ports.system.processes import ProcessStat
 
-EXEC_LOOKS_MAX = 200
+EXEC_CHECKS_MAX = 200
 EXEC_PAUSE_S = 0.001
 """Seconds between checks of a process during its exec. It has no environment for about ten microseconds, or for longer
 on an overloaded machine."""
@@ -39,7 +39,7 @@ class Seen:
 
 
 @define(eq=False)
-class _Look:
+class _Listing:
     done: trio.Event = field(factory=trio.Event)
     found: tuple[Seen, ...] | None = None
     """None when the caller that made the listing was cancelled."""
@@ -49,39 +49,41 @@ class Census:
     """The processes of the machine, for one executor."""
 
     def __init__(self) -> None:
-        self._next: _Look | None = None
+        self._next: _Listing | None = None
         """The next listing. It has not begun, so it can answer new callers."""
         self._one_at_a_time = trio.Lock()
 
-    async def look(self) -> tuple[Seen, ...]:
+    async def running(self) -> tuple[Seen, ...]:
         """Every process that runs between the call and its return."""
         while True:
-            look = self._next
-            if look is None:
-                look = await self._take()
+            listing = self._next
+            if listing is None:
+                listing = await self._take()
             else:
-                await look.done.wait()
-            if look.found is not None:
-                return look.found
+                await listing.done.wait()
+            if listing.found is not None:
+                return listing.found
 
-    async def _take(self) -> _Look:
-        look = self._next = _Look()
+    look = running  # the released name
+
+    async def _take(self) -> _Listing:
+        listing = self._next = _Listing()
         try:
             async with self._one_at_a_time:
                 self._next = None
-                look.found = await threads.run_sync(_all)
+                listing.found = await threads.run_sync(_all)
         finally:
-            if self._next is look:
+            if self._next is listing:
                 self._next = None
-            look.done.set()
-        return look
+            listing.done.set()
+        return listing
 
 
 def _all() -> tuple[Seen, ...]:
-    return tuple(map(_look_at, processes.all_processes()))
+    return tuple(map(_with_marks, processes.all_processes()))
 
 
-def _look_at(process: ProcessStat) -> Seen:
+def _with_marks(process: ProcessStat) -> Seen:
     badge = processes.lock_limit(process.id.pid)
     environment = processes.environment(process.id.pid) if badge else _environment(process)
     return Seen(process, _task_in(environment), badge)
@@ -100,7 +102,7 @@ def _environment(process: ProcessStat) -> bytes:
     pid = process.id.pid
     if (found := processes.environment(pid)) or process.is_kernel:
         return found
-    for _ in range(EXEC_LOOKS_MAX):
+    for _ in range(EXEC_CHECKS_MAX):
         is_early = processes.is_being_executed(pid)
         if (found := processes.environment(pid)) or not is_early:
             return found

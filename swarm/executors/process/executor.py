@@ -236,20 +236,20 @@ class ProcessExecutor(Guarding):
     async def _tend_all(self) -> None:
         period = 0
         while True:
-            looks_for_ended = period % ENDED_CHECK_PERIODS == 0
-            if looks_for_ended:
+            checks_ended = period % ENDED_CHECK_PERIODS == 0
+            if checks_ended:
                 processes.reap_orphans()
             for number, task_id in enumerate(tuple(self._tended), 1):
                 if task_id in self._tended:
-                    self._tend(task_id, looks_for_ended=looks_for_ended)
+                    self._tend(task_id, checks_ended=checks_ended)
                 if number % TASKS_PER_BREATH == 0:
                     await trio.lowlevel.checkpoint()
             period += 1
             await trio.sleep(TEND_PERIOD_S)
 
-    def _tend(self, task_id: TaskId, *, looks_for_ended: bool) -> None:
+    def _tend(self, task_id: TaskId, *, checks_ended: bool) -> None:
         remains = self._remains(task_id)
-        ended = looks_for_ended and remains.has_ended()
+        ended = checks_ended and remains.has_ended()
         sizes = self._tended[task_id]
         is_witnessed = self._witness.sees_more(remains.layout)
         for stream in Stream:

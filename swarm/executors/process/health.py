@@ -6,11 +6,14 @@ row. Nothing is stored: after a restart of the daemon, failures are counted from
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
 from attrs import frozen
 
+from swarm.executors.first import first_of
 from swarm.executors.process.remains import Remains
 from swarm.model.specs import HealthCheck
 from swarm.ports.probes import ProbeResult
@@ -85,17 +88,8 @@ class HealthProbe:
 
     async def _answer(self) -> ProbeResult | None:
         """The result of one check. None when the task ended before it, since the result means nothing then."""
-        answer: ProbeResult | None = None
-        async with trio.open_nursery() as nursery:
-
-            async def end() -> None:
-                await self._ended_within(float("inf"))
-                nursery.cancel_scope.cancel()
-
-            nursery.start_soon(end)
-            answer = await self.ask(self.rhythm.timeout_s)
-            nursery.cancel_scope.cancel()
-        return answer if self.remains.live_shell() is not None else None
+        first = await first_of(partial(self.ask, self.rhythm.timeout_s), partial(self._ended_within, math.inf))
+        return first if isinstance(first, ProbeResult) and self.remains.live_shell() is not None else None
 
     async def _ended_within(self, seconds: float) -> bool:
         shell = self.remains.live_shell()

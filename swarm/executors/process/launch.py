@@ -68,7 +68,7 @@ def prepare_launch(
         if "\0" in text:
             raise ExecutorError(f"{text!r} holds a NUL character, which no command or variable can")
     account = _account(spec.user)
-    env = _environment(workload, spec, node_env, account or accounts.current())
+    env = _environment(workload, spec, node_env, account)
     directory = _directory(spec.dir)
     program = _find_program(spec.command[0], env["PATH"], directory or scratch, is_other_user=account is not None)
     limits = workload.spec.task.resources.limits
@@ -97,7 +97,7 @@ def prepare_check(
     test = () if spec.health is None else spec.health.test
     command = (SHELL, "-c", *test[1:]) if test[:1] == ("CMD-SHELL",) else test[1:]
     account = _account(spec.user)
-    env = _environment(workload, spec, node_env, account or accounts.current())
+    env = _environment(workload, spec, node_env, account)
     directory = _directory(spec.dir) or scratch
     if not groups:
         return Probe(command, env, directory, account)
@@ -122,7 +122,7 @@ def prepare_beside(
     """Prepare a program that root starts in the task's control groups, with the task's user and environment. Raises
     `ExecutorError`."""
     account = _account(spec.user)
-    env = _environment(workload, spec, node_env, account or accounts.current())
+    env = _environment(workload, spec, node_env, account)
     switching = (SHELL, "-c", 'exec "$@" 8>&2', SHELL, *_as_user(account)) if account else ()
     user_id = -1 if account is None else account.user_id
     return Beside((*switching, *command), env, _directory(spec.dir) or scratch, user_id)
@@ -178,8 +178,9 @@ def _account(user: str) -> accounts.Account | None:
 
 
 def _environment(
-    workload: Workload, spec: ProcessSpec, node_env: Mapping[str, str], account: accounts.Account
+    workload: Workload, spec: ProcessSpec, node_env: Mapping[str, str], account: accounts.Account | None
 ) -> dict[str, str]:
+    account = account or accounts.current()
     env = {name: node_env[name] for name in INHERITED_VARIABLES if name in node_env}
     env.setdefault("PATH", DEFAULT_PATH)
     env |= {"HOME": account.home, "USER": account.name or str(account.user_id), "SHELL": account.shell}

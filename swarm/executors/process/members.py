@@ -40,7 +40,7 @@ class Members:
         """All processes that run now."""
         if self.group.tracked:
             return await threads.run_sync(self._in_group)
-        seen = await self.census.look()
+        seen = await self.census.running()
         session = self._session()
         return [
             found.stat.id

@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from operator import attrgetter
 
 import trio
 
@@ -155,10 +156,6 @@ class OutputReader:
         return Timeline(marks, facts.modified_at if facts is not None else Instant(0.0))
 
 
-def _nobody() -> bool:
-    return False
-
-
 class Output:
     """The lines of a task's output that `options` select. Following ends once the task has ended and everything was
     read.
@@ -171,7 +168,7 @@ class Output:
         layout: Layout,
         options: LogOptions,
         has_ended: Callable[[], bool],
-        sees_more: Callable[[], bool] = _nobody,
+        sees_more: Callable[[], bool] = lambda: False,
     ) -> None:
         """`sees_more` records the order of what was written so far, and says whether the rest will be recorded too."""
         self._sees_more = sees_more
@@ -225,10 +222,5 @@ class Output:
         return items if self._options.joined else separate(items)
 
     def _merged(self, *, to_end: bool) -> Iterator[LogLine]:
-        return heapq.merge(
-            *(reader.items(to_end=to_end, is_witnessed=self._is_witnessed) for reader in self._readers), key=_time
-        )
-
-
-def _time(line: LogLine) -> Instant:
-    return line.at
+        streams = [reader.items(to_end=to_end, is_witnessed=self._is_witnessed) for reader in self._readers]
+        return heapq.merge(*streams, key=attrgetter("at"))

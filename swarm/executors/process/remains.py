@@ -74,7 +74,7 @@ class Remains:
         if record.names_its_shell:
             await trio.lowlevel.checkpoint()
             return record.runs_in(self.boot)
-        family = [seen.stat for seen in await self.census.look() if seen.belongs_to(self.layout.task_id)]
+        family = [seen.stat for seen in await self.census.running() if seen.belongs_to(self.layout.task_id)]
         for found in family:
             if found.id.pid == found.session and is_supervisor(processes.command_line(found.id.pid)):
                 self._note_again(found, next((stat for stat in family if stat.parent == found.id.pid), None))

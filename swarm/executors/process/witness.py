@@ -17,11 +17,11 @@ from swarm.ports.storage.disk import FileFacts
 from swarm.ports.system.file_watch import FileWatch
 
 PAUSE_S = 0.005
-"""Seconds between two looks. Writes in between are told apart only by complete lines."""
+"""Seconds between two recordings. Writes in between are told apart only by complete lines."""
 TURNS_MAX = 4096
 """Most turns kept for a task that writes no complete lines. Beyond that, the order of what is there is given up."""
 SHARE = 0.1
-"""The largest share of time that is spent on looks."""
+"""The largest share of time that is spent on recordings."""
 
 
 class Witness:
@@ -52,7 +52,7 @@ class Witness:
 
     def end(self, layout: Layout) -> None:
         """Stop watching a task that has ended."""
-        self.look()
+        self.record()
         for number in self._numbers.pop(layout, ()):
             del self._files[number]
             if self._watch is not None:
@@ -60,12 +60,12 @@ class Witness:
         self._turns.pop(layout, None)
 
     def sees_more(self, layout: Layout) -> bool:
-        """Record what was written so far. Returns whether the task is still writing, so that a later look marks the
+        """Record what was written so far. Returns whether the task is still writing, so that a later call marks the
         rest."""
-        self.look()
+        self.record()
         return layout in self._turns
 
-    def look(self) -> None:
+    def record(self) -> None:
         """Record what was written so far."""
         self._hear()
         touched, self._turns = self._turns, {}
@@ -78,6 +78,8 @@ class Witness:
             if left:
                 self._turns[layout] = list(left)
 
+    look = record  # the released name
+
     def _hear(self) -> None:
         if self._watch is None:
             return
@@ -87,13 +89,13 @@ class Witness:
                 self._turns.setdefault(layout, []).append(stream)
 
     async def run(self) -> None:
-        """Look whenever something was written."""
+        """Record whenever something was written."""
         if self._watch is None:
             return
         while True:
             await self._watch.wait()
             began = trio.current_time()
-            self.look()
+            self.record()
             await trio.sleep(max(PAUSE_S, (trio.current_time() - began) / SHARE))
 
 

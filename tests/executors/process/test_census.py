@@ -32,9 +32,9 @@ async def test_tasks_that_stop_together_share_their_looks(looks: list[int]) -> N
     everybody = Census()
     async with trio.open_nursery() as nursery:
         for _ in range(100):
-            nursery.start_soon(everybody.look)
+            nursery.start_soon(everybody.running)
     assert len(looks) <= 2
-    await everybody.look()
+    await everybody.running()
     assert len(looks) <= 3, "a later question has an answer of its own"
 
 
@@ -46,12 +46,12 @@ async def test_whoever_shares_a_look_does_not_depend_on_the_one_who_took_it(look
 
             async def cancelled() -> None:
                 with scope:
-                    await everybody.look()
+                    await everybody.running()
 
             nursery.start_soon(cancelled)
             await trio.testing.wait_all_tasks_blocked()
             for _ in range(3):
-                nursery.start_soon(everybody.look)
+                nursery.start_soon(everybody.running)
             scope.cancel()
     assert looks
 
@@ -77,10 +77,10 @@ async def test_a_process_that_is_being_executed_is_asked_for_its_task_until_it_c
     monkeypatch.setattr(processes, "read_bytes", read_bytes)
     with subprocess.Popen(["sleep", "60"], env={"SWARM_TASK_ID": "t"}) as child:  # noqa: ASYNC220
         try:
-            assert {seen.task_id for seen in await Census().look() if seen.stat.id.pid == child.pid} == {"t"}
+            assert {seen.task_id for seen in await Census().running() if seen.stat.id.pid == child.pid} == {"t"}
         finally:
             child.kill()
 
 
 async def test_a_look_finds_this_process() -> None:
-    assert os.getpid() in {seen.stat.id.pid for seen in await Census().look()}
+    assert os.getpid() in {seen.stat.id.pid for seen in await Census().running()}

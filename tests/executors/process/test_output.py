@@ -353,7 +353,7 @@ async def test_the_order_of_the_two_outputs_is_noted(layout: Layout) -> None:
             expected.append(f"{stream} {number}".encode())
             write(layout, expected[-1] + b"\n", stream=stream)
         if number % 7 == 0:
-            witness.look()
+            witness.record()
     found = [line.data async for line in Output(layout, ALL, lambda: True, lambda: witness.sees_more(layout))]
     assert found == expected
     write(layout, b"more\n", stream=Stream.STDERR)
@@ -369,7 +369,7 @@ async def test_somebody_may_delete_the_outputs_of_a_task_that_runs(layout: Layou
     witness.begin(layout)
     write(layout, b"more\n")
     shutil.rmtree(layout.directory)
-    witness.look()
+    witness.record()
     assert not witness.sees_more(layout)
 
 
@@ -383,7 +383,7 @@ async def test_a_machine_without_watches_has_the_times_of_its_looks(
     witness = Witness()
     write(layout, b"one\n")
     witness.begin(layout)
-    witness.look()
+    witness.record()
     await witness.run()
     witness.end(layout)
     assert await read(layout) == [b"one"]
