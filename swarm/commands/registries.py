@@ -72,8 +72,7 @@ def _password(host: str, *, stdin: bool) -> str:
 def _check(host: str, username: str, password: str) -> None:
     """Have this machine's engine try the login. Ends the command if the registry refuses it."""
     from swarm.executors.base import ExecutorError, TemporaryError
-    from swarm.executors.docker.connection.context import in_context
-    from swarm.executors.docker.connection.engine import Engine
+    from swarm.executors.docker.connection.engine import Engine, in_context
 
     registry = HUB_LOGIN if host == DOCKER_HUB else host
     try:

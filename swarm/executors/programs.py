@@ -94,6 +94,19 @@ class RunningProgram(Protocol):
         ...
 
 
+class PlainStreams:
+    """The part of a `RunningProgram` that has only input and output: no terminal, and no process."""
+
+    def lend(self, offer: Lending) -> None:
+        pass
+
+    async def resize(self, rows: int, columns: int) -> None:
+        pass
+
+    async def signal(self, name: str) -> None:
+        pass
+
+
 @runtime_checkable
 class RunsPrograms(Protocol):
     """A controller whose task runs and can take programs in. Methods raise `ExecutorError`."""

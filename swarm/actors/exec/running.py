@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import trio
 from attrs import define
 
-from swarm.executors.programs import Copy, Lending, Program, RunningProgram, RunsPrograms
+from swarm.executors.programs import Copy, Output, PlainStreams, Program, RunningProgram, RunsPrograms
 from swarm.ports.network.descriptors import send_descriptor
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Sink
@@ -78,12 +79,12 @@ async def _feed(program: RunningProgram, typed: Inlet[ProgramInput], whole: trio
 
 
 @define(eq=False)
-class _Engine:
-    """A connection to the engine, as a program."""
+class _Engine(PlainStreams):
+    """A connection to the engine, as a program. Its client may be anywhere, and asks the engine itself for sizes and signals."""
 
     _stream: trio.abc.HalfCloseableStream
 
-    async def run(self, output: Callable[[bytes, bool], Awaitable[object]]) -> int:
+    async def run(self, output: Output) -> int:
         try:
             while data := await self._stream.receive_some(PART_BYTES):
                 await output(bytes(data), False)
@@ -91,26 +92,13 @@ class _Engine:
             return 1
         return 0
 
-    def lend(self, offer: Lending) -> None:
-        """Its client may be anywhere."""
-
     async def send(self, data: bytes) -> None:
-        try:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # it has answered already
             await self._stream.send_all(data)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # it has answered already
 
     async def send_end(self) -> None:
-        try:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the same
             await self._stream.send_eof()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the same
-
-    async def resize(self, rows: int, columns: int) -> None:
-        """Its client asks the engine itself."""
-
-    async def signal(self, name: str) -> None:
-        """Its client asks the engine itself."""
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._stream)

@@ -65,7 +65,7 @@ CODES = {
 
 
 class NodeImages:
-    """One node's images. Implements `executors.base.ClusterImages`."""
+    """One node's images. Implements `executors.abilities.ClusterImages`."""
 
     def __init__(
         self, node: NodeContext, managers: Managers, mover: ImageMover, describe_again: Callable[[], object]

@@ -13,7 +13,7 @@ from swarm.plan.networks.names import NameTable, NetworkChange
 from swarm.runtime import Message, Request
 
 FindAsker: TypeAlias = Callable[[int, str], Awaitable[Asker | None]]
-"""See `executors.base.KnowsAskers`."""
+"""See `executors.abilities.KnowsAskers`."""
 
 
 class NameServer(Protocol):

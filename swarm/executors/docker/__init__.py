@@ -27,11 +27,16 @@ _RELEASED = {
     "askers": "cluster_networks.askers",
     "network_config": "cluster_networks.config",
     "networks": "cluster_networks.networks",
-    "copies": "lookalikes",
+    "context": "connection.engine",
+    "connection.context": "connection.engine",
+    "copies": "listings",
+    "lookalikes": "listings",
+    "refusals": "inspected",
+    "connection.refusals": "inspected",
     "events": "engine_events",
     "images": "pulls",
     "volumes": "task_volumes",
-    **{name: f"connection.{name}" for name in ("client", "context", "engine", "refusals", "streams")},
+    **{name: f"connection.{name}" for name in ("client", "engine", "streams")},
 }
 for _old, _new in _RELEASED.items():
     keep(f"{__name__}.{_old}", f"{__name__}.{_new}")

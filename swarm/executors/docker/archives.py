@@ -12,7 +12,7 @@ from attrs import define
 
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.connection.calls import EngineCalls, Hijacked, refusal
-from swarm.executors.programs import Copy, FileStat, Lending, Output
+from swarm.executors.programs import Copy, FileStat, Output, PlainStreams
 from swarm.http.client import BadAnswer
 from swarm.http.values import Response
 
@@ -48,7 +48,7 @@ async def file_stat(engine: EngineCalls, container: str, path: str) -> FileStat 
 
 
 @define(eq=False)
-class ArchiveOut:
+class ArchiveOut(PlainStreams):
     """Files of a container, as a `RunningProgram` that prints their archive."""
 
     _answer: Response
@@ -62,20 +62,11 @@ class ArchiveOut:
             raise TemporaryError(f"the Docker Engine failed: {error}") from None
         return 0
 
-    def lend(self, offer: Lending) -> None:
-        """There is no terminal."""
-
     async def send(self, data: bytes) -> None:
         """Nothing reads input."""
 
     async def send_end(self) -> None:
         """Nothing reads input."""
-
-    async def resize(self, rows: int, columns: int) -> None:
-        """There is no terminal."""
-
-    async def signal(self, name: str) -> None:
-        """There is no process."""
 
     async def aclose(self) -> None:
         if not isinstance(self._answer.body, bytes):
@@ -83,7 +74,7 @@ class ArchiveOut:
 
 
 @define(eq=False)
-class ArchiveIn:
+class ArchiveIn(PlainStreams):
     """Files for a container, as a `RunningProgram` that reads their archive."""
 
     _connection: Hijacked
@@ -96,9 +87,6 @@ class ArchiveIn:
         await output(f"{refusal(text)}\n".encode(), True)
         return 1
 
-    def lend(self, offer: Lending) -> None:
-        """There is no terminal."""
-
     async def send(self, data: bytes) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # it was refused
             await self._connection.stream.send_all(b"%x\r\n%b\r\n" % (len(data), data))
@@ -106,12 +94,6 @@ class ArchiveIn:
     async def send_end(self) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             await self._connection.stream.send_all(b"0\r\n\r\n")
-
-    async def resize(self, rows: int, columns: int) -> None:
-        """There is no terminal."""
-
-    async def signal(self, name: str) -> None:
-        """There is no process."""
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._connection.stream)

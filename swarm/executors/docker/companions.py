@@ -9,7 +9,7 @@ from attrs import define
 
 from swarm.executors.base import TemporaryError, Workload
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_SERVICE_NAME, LABEL_TASK_ID, LABEL_TASK_NAME
-from swarm.executors.docker.connection.engine import Engine, EngineRefused
+from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.engine_events import Changes
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
@@ -52,24 +52,15 @@ class Companion:
     async def ended(self, container: Mapping[str, Any]) -> str:
         """Wait until the network of this inspected container is gone. Returns the name of the task that it came from."""
         other = str(container["HostConfig"]["NetworkMode"]).removeprefix(OF_CONTAINER)
-        found = await self._inspect(other)
+        found = await self.engine.find("container", other)
         labels = {} if found is None else found["Config"].get("Labels") or {}
         while found is not None:
             changed = self.changes.next(TaskId(labels.get(LABEL_TASK_ID, "")))
-            found = await self._inspect(other)
+            found = await self.engine.find("container", other)
             if found is None or not found["State"]["Running"]:
                 break
             await changed.wait()
         return str(labels.get(LABEL_TASK_NAME, self.network_of))
-
-    async def _inspect(self, container: str) -> dict[str, Any] | None:
-        try:
-            found: dict[str, Any] = await self.engine.call(lambda api: api.inspect_container(container), is_read=True)
-        except EngineRefused as error:
-            if not error.is_missing:
-                raise
-            return None
-        return found
 
 
 def of_slot(containers: Iterable[Mapping[str, Any]], beginning: str) -> Mapping[str, Any] | None:

@@ -170,7 +170,8 @@ def _host_config(workload: Workload, spec: ContainerSpec, network: str, resolver
         host["Init"] = spec.init
     if spec.pid is PidMode.HOST:
         host["PidMode"] = "host"
-    host |= _isolation(spec.isolation, next((it.items for it in workload.generic if it.kind == GPU), ()))
+    gpus = next((it.items for it in workload.generic if it.kind == GPU), ())
+    host |= _isolation(spec.isolation, gpus)
     not_tmpfs = [mount for mount in spec.mounts if mount.type is not MountType.TMPFS and not _is_short(mount)]
     lists: list[tuple[str, list[Json]]] = [
         ("GroupAdd", list(spec.groups)),
@@ -180,7 +181,7 @@ def _host_config(workload: Workload, spec: ContainerSpec, network: str, resolver
         ("Dns", list(spec.dns)),
         ("DnsSearch", list(spec.dns_search)),
         ("DnsOptions", list(spec.dns_options)),
-        ("Devices", [_device(text) for text in (*spec.devices, *_gpu_devices(workload, spec))]),
+        ("Devices", [_device(text) for text in (*spec.devices, *_gpu_devices(spec.isolation, gpus))]),
         ("Ulimits", [_ulimit(text) for text in spec.ulimits]),
         ("ExtraHosts", [entry for text in spec.hosts for entry in host_entries(text)]),
         ("Mounts", [*map(_mount, not_tmpfs), *(_file(workload, use) for use in workload.spec.task.files)]),
@@ -212,10 +213,9 @@ def _isolation(isolation: Isolation, gpus: tuple[str, ...]) -> JsonObject:
     return {key: value for key, value in chosen.items() if value}
 
 
-def _gpu_devices(workload: Workload, spec: ContainerSpec) -> tuple[str, ...]:
+def _gpu_devices(isolation: Isolation, gpus: tuple[str, ...]) -> tuple[str, ...]:
     """The GPUs that a task has got, where these are devices."""
-    gpus = next((it.items for it in workload.generic if it.kind == GPU), ())
-    return gpus if spec.isolation.gpus.isdecimal() and _are_devices(gpus) else ()
+    return gpus if isolation.gpus.isdecimal() and _are_devices(gpus) else ()
 
 
 def _are_devices(gpus: tuple[str, ...]) -> bool:

@@ -27,9 +27,9 @@ FRAME_BYTES = 8
 """The engine puts a head before each part of the output, unless the program has a terminal: its kind, and its size."""
 ERRORS = 2
 """The kind of what a program writes to its errors."""
-LOOK_S_MIN = 0.002
-LOOK_S_MAX = 0.5
-"""Seconds between two looks at a program that has closed its output and still runs."""
+POLL_S_MIN = 0.002
+POLL_S_MAX = 0.5
+"""Seconds between two questions about a program that has closed its output and still runs."""
 OUTPUT_BYTES_MAX = 64 * 1024
 """What is kept of a command's output."""
 KILL_S = 5.0
@@ -132,10 +132,10 @@ class ContainerProgram:
             await self._is_read.wait()
         else:
             await (self._copy_raw(output) if self._has_terminal else self._copy_parts(output))
-        pause_s = LOOK_S_MIN
+        pause_s = POLL_S_MIN
         while (found := await self._programs.engine.ask("GET", f"/exec/{self._id}/json"))["Running"]:
             await trio.sleep(pause_s)
-            pause_s = min(LOOK_S_MAX, 2 * pause_s)
+            pause_s = min(POLL_S_MAX, 2 * pause_s)
         self._code = int(found["ExitCode"] or 0)
         return self._code
 
@@ -198,7 +198,7 @@ class ContainerProgram:
             except PermissionError:
                 for number in (signal.SIGHUP, signal.SIGKILL):
                     await self._kill_inside(number)
-                    await trio.sleep(LOOK_S_MAX)
+                    await trio.sleep(POLL_S_MAX)
 
     async def _process(self) -> processes.ProcessId | None:
         """The program's process on this machine; None if it has ended. Raises `PermissionError` when this machine does not show

@@ -1,7 +1,7 @@
 """Drives one container through an engine: prepare, start, wait, stop, remove. Every method may be called again.
 
 The container is found by its name, which is the task's, and inspected again before a decision, unless nothing has
-changed since the last look. To miss no change, a look first takes the event of the next change, then inspects the
+changed since the last time. To miss no change, `_observe` first takes the event of the next change, then inspects the
 container. So a new one costs three calls (create, start, inspect) besides a list that the service's new tasks share.
 One that runs costs two to stop (kill, inspect), and then one to remove.
 
@@ -11,7 +11,7 @@ Once the container may run, the engine's refusal to inspect, stop or remove it i
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 from attrs import frozen
@@ -27,7 +27,6 @@ from swarm.executors.docker.config import (
     stop_grace_s,
 )
 from swarm.executors.docker.connection.engine import EngineRefused
-from swarm.executors.docker.connection.refusals import start_refusal
 from swarm.executors.docker.inspected import (
     CREATED,
     ENDED,
@@ -39,6 +38,7 @@ from swarm.executors.docker.inspected import (
     hostname_of,
     is_running,
     is_unhealthy,
+    start_refusal,
 )
 from swarm.executors.docker.inspected import first_ids as first_ids  # released here
 from swarm.executors.docker.inspected import health_retries as health_retries  # released here
@@ -53,15 +53,12 @@ from swarm.model.shares import named_shares
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 
-if TYPE_CHECKING:
-    pass
-
 KILL_WAIT_S_MAX = 30.0
 """Seconds that the engine may take to notice the end of a container that it killed."""
 
 
 @frozen
-class Look:
+class Observation:
     """A container at one moment."""
 
     changed: trio.Event
@@ -83,7 +80,7 @@ class DockerController:
         self._companion = companion_of(self._engine, services.changes, workload, self._spec)
         self._own = OwnContainer(services, workload, self._spec, self._companion)
         self._name = self._own.name
-        self._last: Look | None = None
+        self._last: Observation | None = None
         """It holds until its `changed` is set, or this controller creates or starts the container."""
 
     # --- starting --------------------------------------------------------------------------------------------------
@@ -96,7 +93,7 @@ class DockerController:
         """Start the container. Returns once it runs, and is healthy if it has a health check."""
         made, self._own.made = self._own.made, ""
         if not made:
-            found = await self._look()
+            found = await self._inspect()
             if found is None:
                 raise self._gone()
             if found["State"]["Status"] == CREATED:
@@ -105,11 +102,11 @@ class DockerController:
         if made:
             await self._services.networks.get_ready(self._workload.networks, self._spec.dns_options)
             await self._start(made)
-        look = await self._observe()
-        if look.found is not None and has_health_check(look.found):
+        seen = await self._observe()
+        if seen.found is not None and has_health_check(seen.found):
             await self._healthy()
-            look = await self._observe()
-        return self._running(look.found)
+            seen = await self._observe()
+        return self._running(seen.found)
 
     async def _start(self, container: str) -> None:
         cluster = self._services.labels.get(LABEL_CLUSTER_ID, "")
@@ -123,7 +120,7 @@ class DockerController:
         except EngineRefused as error:
             if error.is_missing and self._workload.networks:  # removed just now by another node of this machine
                 raise TemporaryError(str(error)) from None
-            refused = await self._look()
+            refused = await self._inspect()
             if refused is None:
                 raise self._gone() from None
             if not is_running(refused):  # a proxy before an engine may lose its answer
@@ -146,8 +143,8 @@ class DockerController:
         """How the container ended. With `is_judged`, an unhealthy container is stopped, and has failed whatever its exit
         code."""
         while True:
-            look = await self._known()
-            found = look.found
+            seen = await self._known()
+            found = seen.found
             if found is None:
                 return Exit(None, "its container was removed from outside swarm")
             if is_judged:
@@ -157,7 +154,7 @@ class DockerController:
                 return exit_of(found["State"])
             if status == CREATED:
                 return Exit(None, found["State"].get("Error") or "it was never started")
-            await look.changed.wait()
+            await seen.changed.wait()
 
     # --- stopping --------------------------------------------------------------------------------------------------
     async def shutdown(self) -> Exit:
@@ -211,16 +208,16 @@ class DockerController:
     def _gone(self) -> ExecutorError:
         return ExecutorError(f"container {self._name} is gone: it was removed from outside swarm")
 
-    async def _known(self) -> Look:
-        """The last look, or a new one if the container has changed since."""
+    async def _known(self) -> Observation:
+        """The last observation, or a new one if the container has changed since."""
         return await self._observe() if self._last is None or self._last.changed.is_set() else self._last
 
-    async def _observe(self) -> Look:
+    async def _observe(self) -> Observation:
         changed = self._services.changes.next(self._workload.task_id)
-        self._last = Look(changed, await self._look())
+        self._last = Observation(changed, await self._inspect())
         return self._last
 
-    async def _look(self) -> dict[str, Any] | None:
+    async def _inspect(self) -> dict[str, Any] | None:
         """Like `OwnContainer.inspect`, for a container that may run: only the engine's own statement that it does not exist
         counts."""
         with insisting():
@@ -229,8 +226,8 @@ class DockerController:
     async def _healthy(self) -> None:
         """Wait until the container is healthy, or has succeeded before that. An unhealthy one is stopped."""
         while True:
-            look = await self._observe()
-            found = look.found
+            seen = await self._observe()
+            found = seen.found
             if found is None:
                 raise ExecutorError(f"container {self._name} was removed from outside swarm before it was healthy")
             await self._refuse_unhealthy(found)
@@ -241,7 +238,7 @@ class DockerController:
                 raise TaskExited(f"it ended with exit code {exit.code} before it was healthy", exit)
             if health_of(found).get("Status") == "healthy":
                 return
-            await look.changed.wait()
+            await seen.changed.wait()
 
     async def _refuse_unhealthy(self, found: dict[str, Any]) -> None:
         """Stop an inspected container that is unhealthy, and raise `TaskExited` with the probe's output."""

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Generator, Iterable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -18,12 +18,9 @@ from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.connection.streams import LongAnswer
-from swarm.executors.docker.lookalikes import is_copy
+from swarm.executors.docker.listings import containers_with, list_containers
 from swarm.model.ids import NodeId, TaskId
 from swarm.ports import threads
-
-if TYPE_CHECKING:
-    from docker import APIClient
 
 RECONNECT_S_MIN = 0.2
 RECONNECT_S_MAX = 10.0
@@ -95,18 +92,13 @@ class EventStream:
 
     async def reconcile(self) -> None:
         """Wake the waiters of containers whose end or health may not have been reported."""
-        containers = await self._engine.call(
-            partial(list_containers, label=f"{LABEL_NODE_ID}={self._node_id}"), is_read=True
-        )
-        self._compare(containers)
+        self._compare(await containers_with(self._engine, f"{LABEL_NODE_ID}={self._node_id}"))
 
     async def _reconcile_now_and_then(self) -> None:
         while True:
             await trio.sleep(RECONCILE_PERIOD_S)
-            try:
+            with suppress(ExecutorError):  # the stream breaks too, and reconciles when it is back
                 await self.reconcile()
-            except ExecutorError:
-                continue  # the stream breaks too, and reconciles when it is back
 
     async def _follow_once(self) -> None:
         """Follow one connection. Returns when it broke or could not be made."""
@@ -172,13 +164,3 @@ def parse_event(line: bytes) -> dict[str, Any]:
     if not isinstance(event, dict):
         raise TemporaryError(f"the Docker Engine sent {line[:80]!r} among its events")
     return event
-
-
-def list_containers(api: APIClient, label: str) -> list[dict[str, Any]]:
-    """All containers with a label that belong to a task, running or not."""
-    found: list[dict[str, Any]] = api.containers(all=True, filters={"label": [label]})
-    return [
-        one
-        for one in found
-        if LABEL_TASK_ID in one["Labels"] and not is_copy(api, one["Names"] or (), one["ImageID"], one["Labels"])
-    ]

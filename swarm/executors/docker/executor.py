@@ -9,12 +9,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from operator import methodcaller
+from typing import Any
 
 import trio
 from attrs import evolve
 
-from swarm.executors.abilities import Asker, BroughtImage, ClusterImages, RegistryLogin, Stray
+from swarm.executors.abilities import Asker, BroughtImage, ClusterImages, Stray
 from swarm.executors.base import (
     NETWORK_PLUGIN,
     ExecutorContext,
@@ -36,10 +37,9 @@ from swarm.executors.docker.connection.calls import EngineCalls
 from swarm.executors.docker.connection.engine import Engine, remedy
 from swarm.executors.docker.container_programs import ContainerPrograms
 from swarm.executors.docker.controller import DockerController
-from swarm.executors.docker.engine_events import Changes, EventStream, list_containers
+from swarm.executors.docker.engine_events import Changes, EventStream
 from swarm.executors.docker.inspected import is_running
-from swarm.executors.docker.listings import Listings
-from swarm.executors.docker.lookalikes import is_copy
+from swarm.executors.docker.listings import Listings, containers_with, is_copy, list_containers
 from swarm.executors.docker.making import Services
 from swarm.executors.docker.output import ContainerLogs, Pump
 from swarm.executors.docker.pulls import Images
@@ -61,12 +61,9 @@ from swarm.ports.storage import disk
 from swarm.ports.system.devices import found_devices, found_gpus
 from swarm.ports.system.guards import Marks
 
-if TYPE_CHECKING:
-    from docker import APIClient
-
 KIND = "docker"
 PLUGIN_TYPES = ("Volume", "Network", "Log", "Authorization")
-SECOND_RUN_LOOK_S = 0.5
+SECOND_RUN_CHECK_S = 0.5
 """Seconds after a container's start. By then, the code that waits for its task has noticed the start, and either waits
 again or has reported the end."""
 
@@ -93,20 +90,28 @@ class DockerExecutor(Guarding):
         self._engine = engine
         self._node_id = node_id
         self._networks = Networks(engine, node_id, directory, links or Devices())
-        self._state = f"{directory}/{node_id}"
-        self._labels = {LABEL_NODE_STATE: self._state, **({LABEL_CLUSTER_ID: cluster_id} if cluster_id else {})}
-        self._api_socket = api_socket
-        self._warnings: dict[TaskId, str] = {}
         self._said = ""
         """Why there are no networks here, as it was logged."""
         self._changes = Changes()
         self._askers = Askers(engine)
-        self._events = EventStream(engine, node_id, self._changes, self._look_at_start, self._askers.ended)
+        self._events = EventStream(engine, node_id, self._changes, self._check_start, self._askers.ended)
         self._images = Images(engine)
-        self._listings = Listings(engine)
         self._logs = ContainerLogs(engine)
         self._stats = Stats(engine)
         self._programs = ContainerPrograms(EngineCalls(engine.dial))
+        state = f"{directory}/{node_id}"
+        self._services = Services(
+            engine,
+            self._changes,
+            Listings(engine),
+            self._pull,
+            self._read,
+            self._networks,
+            self._programs,
+            labels={LABEL_NODE_STATE: state, **({LABEL_CLUSTER_ID: cluster_id} if cluster_id else {})},
+            state=state,
+            api_socket=api_socket,
+        )
         self._gpus: tuple[str, ...] | None = None
         """Those of this machine, once they have been looked for."""
         self._nursery: trio.Nursery | None = None
@@ -134,7 +139,7 @@ class DockerExecutor(Guarding):
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
         """`base` with the engine's version, labels and plugins, and with its machine's data where `base` lacks them."""
-        info: dict[str, Any] = await self._engine.look("info", lambda api: api.info())
+        info: dict[str, Any] = await self._engine.poll("info", lambda api: api.info())
         if self._gpus is None:
             self._gpus = await threads.run_sync(found_gpus, abandon_on_cancel=True)
         own = {resource.kind for resource in base.resources.generic}
@@ -168,30 +173,16 @@ class DockerExecutor(Guarding):
         spec = expanded.spec.task.runtime
         if not isinstance(spec, ContainerSpec):
             raise ExecutorError(f"the docker executor cannot run a {workload.spec.task.runtime_kind} task")
-        services = Services(
-            self._engine,
-            self._changes,
-            self._listings,
-            self._pull,
-            self._read,
-            self._networks,
-            self._programs,
-            self._labels,
-            self._warnings,
-            self._state,
-            self._api_socket,
-        )
-        return DockerController(services, expanded, spec)
+        return DockerController(self._services, expanded, spec)
 
     async def known_tasks(self) -> frozenset[TaskId]:
         """Every task of this node that has a container, running or not."""
-        own = partial(list_containers, label=f"{LABEL_NODE_ID}={self._node_id}")
-        found = await self._engine.call(own, is_read=True)
+        found = await containers_with(self._engine, f"{LABEL_NODE_ID}={self._node_id}")
         return frozenset(TaskId(container["Labels"][LABEL_TASK_ID]) for container in found)
 
     async def strays(self) -> tuple[Stray, ...]:
         """Running containers of other nodes that use, or used, this engine."""
-        found = await self._engine.call(partial(list_containers, label=LABEL_NODE_ID), is_read=True)
+        found = await containers_with(self._engine, LABEL_NODE_ID)
         return tuple(
             stray_of(one["Labels"])
             for one in found
@@ -201,10 +192,9 @@ class DockerExecutor(Guarding):
     async def end_stray(self, task_id: TaskId) -> None:
         """Stop the task's containers. They stay with their volumes, since their successor takes over the anonymous
         ones."""
-        found = await self._engine.call(partial(list_containers, label=f"{LABEL_TASK_ID}={task_id}"), is_read=True)
-        for container in found:
+        for container in await containers_with(self._engine, f"{LABEL_TASK_ID}={task_id}"):
             with insisting():
-                await self._engine.call(partial(_stop, container=container["Id"]))
+                await self._engine.call(methodcaller("stop", container["Id"]))  # with its own grace period
 
     async def discard(self, task_id: TaskId) -> None:
         """Kill and remove all containers of the task."""
@@ -248,8 +238,9 @@ class DockerExecutor(Guarding):
             if await cluster.is_held(image):
                 return ""
             login = await cluster.login(image)
+        auth = None if login is None else {"username": login.username, "password": login.password}
         try:
-            await self._engine.call(partial(_distribution, image, login), is_read=True)
+            await self._engine.call(methodcaller("inspect_distribution", image, auth_config=auth), is_read=True)
         except ExecutorError as error:
             return str(error)
         return ""
@@ -269,7 +260,7 @@ class DockerExecutor(Guarding):
             raise ExecutorError(
                 "this node cannot kill containers of another machine's engine, as --at-most-one needs it"
             )
-        found = await self._engine.call(lambda api: api.inspect_container(workload.name), is_read=True)
+        found = await self._engine.inspect("container", workload.name)
         return Marks(str(found["Id"]))
 
     async def run(self) -> None:
@@ -287,7 +278,7 @@ class DockerExecutor(Guarding):
         self._said = why
         return why
 
-    def _look_at_start(self, task_id: TaskId, container: str) -> None:
+    def _check_start(self, task_id: TaskId, container: str) -> None:
         assert self._nursery is not None, "events are followed inside it"
         self._nursery.start_soon(self._stop_second_run, task_id, container)
 
@@ -296,11 +287,11 @@ class DockerExecutor(Guarding):
 
         This includes `docker restart`, unless that is so quick that the end was never noticed. Then the task continues.
         """
-        await trio.sleep(SECOND_RUN_LOOK_S)
+        await trio.sleep(SECOND_RUN_CHECK_S)
         if self._changes.is_awaited(task_id):
             return
         try:
-            found = await self._engine.call(lambda api: api.inspect_container(container), is_read=True)
+            found = await self._engine.inspect("container", container)
             labels = found["Config"]["Labels"]
             copied = partial(is_copy, names=(found["Name"],), image=found["Image"], labels=labels)
             if (
@@ -327,11 +318,6 @@ class DockerExecutor(Guarding):
         return self._nursery
 
 
-def _stop(api: APIClient, container: str) -> None:
-    """Stop a container, with the grace period that it was created with."""
-    api.stop(container)
-
-
 def stray_of(labels: Mapping[str, str]) -> Stray:
     """The task that a container's labels describe. Older versions did not record where the node's state is."""
     state = labels.get(LABEL_NODE_STATE, "")
@@ -342,12 +328,6 @@ def stray_of(labels: Mapping[str, str]) -> Stray:
         ClusterId(labels.get(LABEL_CLUSTER_ID, "")),
         is_forsaken=bool(state) and not disk.is_directory(state),
     )
-
-
-def _distribution(image: str, login: RegistryLogin | None, api: Any) -> Any:
-    """What the image's registry says of it."""
-    auth = None if login is None else {"username": login.username, "password": login.password}
-    return api.inspect_distribution(image, auth_config=auth)
 
 
 def factory(context: ExecutorContext) -> DockerExecutor:

@@ -1,8 +1,9 @@
-"""Reads the engine's JSON about a container, and about itself. Pure."""
+"""Reads what the engine says about a container, and about itself: its JSON, and its refusals. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from swarm.executors.base import OUT_OF_MEMORY, Exit
@@ -16,6 +17,12 @@ ENDED = frozenset({"exited", "dead", "stopped"})
 WITHOUT_PROCESSES = ENDED | {CREATED, "removing"}
 DEFAULT_HEALTH_RETRIES = 3
 """The engine's own default, if neither spec nor image sets one."""
+_BY_PROGRAM, _BY_CONTAINER = "address already in use", "port is already allocated"
+"""The engine's words for a port that is taken."""
+_ENDPOINT = re.compile(
+    r"(failed to set up container networking: )?"
+    r"driver failed programming external connectivity on endpoint \S+( \([0-9a-f]+\))?: "
+)
 
 
 def first_ids(info: Mapping[str, Any]) -> tuple[int, int]:
@@ -98,3 +105,25 @@ def bound_ports(found: dict[str, Any]) -> list[PortStatus]:
         for binding in bindings or []:
             ports[PortStatus(int(target), int(binding["HostPort"]), protocol)] = None
     return sorted(ports, key=lambda port: (port.target, port.protocol, port.published))
+
+
+def start_refusal(text: str, published: Iterable[int], hostname: str, listed: Iterable[Mapping[str, Any]] = ()) -> str:
+    """Why a container cannot be started. `published` are the ports that it wants on the node `hostname`, and `listed` the
+    containers that run there.
+
+    The words stay the same from one attempt to the next. The engine's own include the ID of the container or of its
+    endpoint, so the same fault would look new with every task.
+    """
+    if _BY_PROGRAM not in text and _BY_CONTAINER not in text:
+        return f"the container cannot be started: {_ENDPOINT.sub('', text)}"
+    wanted, where = frozenset(map(str, published)), hostname or "this node"
+    # The node's own port comes first.
+    taken = next((port for port in re.findall(r":(\d+)\b", text) if port in wanted), None)
+    if taken is None:
+        return f"a port is taken on {where} by another {'container' if _BY_CONTAINER in text else 'program'}"
+    for one in listed:
+        if any(each.get("PublicPort") == int(taken) for each in one.get("Ports") or ()):
+            return f"port {taken} is taken on {where} by container {one['Names'][0].lstrip('/')}"
+    if _BY_CONTAINER in text:
+        return f"port {taken} is taken on {where} by another container"
+    return f"port {taken} is taken on {where} by another program, which `ss -tulnp sport = :{taken}` names there"

@@ -1,4 +1,4 @@
-"""Lists the containers of a service, once for all of its tasks that ask at the same time.
+"""Lists the containers of tasks. Those of a service are listed once for all of its tasks that ask at the same time.
 
 Each list costs the engine time for every container that it has. When a service starts thirty tasks here, one or two
 lists serve them all.
@@ -6,19 +6,21 @@ lists serve them all.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 from weakref import WeakValueDictionary
 
 import trio
 from attrs import define, field
 
 from swarm.executors.base import ExecutorError
-from swarm.executors.docker.config import LABEL_SERVICE_ID
+from swarm.executors.docker.config import LABEL_SERVICE_ID, LABEL_TASK_ID, LABEL_TASK_NAME
 from swarm.executors.docker.connection.engine import Engine
-from swarm.executors.docker.engine_events import list_containers
 from swarm.model.ids import ServiceId
+
+if TYPE_CHECKING:
+    from docker import APIClient
 
 Listed: TypeAlias = Sequence[Mapping[str, Any]]
 
@@ -64,10 +66,42 @@ class Listings:
             if listing.found is None:  # the caller that requested it may have been cancelled
                 if service.next is listing:
                     service.next = _Listing()
-                request = partial(list_containers, label=f"{LABEL_SERVICE_ID}={id}")
                 try:
-                    listing.found = await self._engine.call(request, is_read=True)
+                    listing.found = await containers_with(self._engine, f"{LABEL_SERVICE_ID}={id}")
                 except ExecutorError as error:
                     listing.error = error
                     raise
             return listing.found
+
+
+async def containers_with(engine: Engine, label: str) -> list[dict[str, Any]]:
+    """`list_containers`, in one of the engine's threads."""
+    return await engine.call(partial(list_containers, label=label), is_read=True)
+
+
+def list_containers(api: APIClient, label: str) -> list[dict[str, Any]]:
+    """All containers with a label that belong to a task, running or not."""
+    found: list[dict[str, Any]] = api.containers(all=True, filters={"label": [label]})
+    return [
+        one
+        for one in found
+        if LABEL_TASK_ID in one["Labels"] and not is_copy(api, one["Names"] or (), one["ImageID"], one["Labels"])
+    ]
+
+
+def is_copy(api: APIClient, names: Collection[str], image: str, labels: Mapping[str, str]) -> bool:
+    """Whether a container has its task's labels from its image, as `docker commit` makes it. Then it is no task. Blocks,
+    for one that is not called as its task is.
+
+    The name alone does not tell: a task's own container may have been renamed, or be losing its name while it is removed.
+    """
+    if f"/{labels.get(LABEL_TASK_NAME)}" in names:
+        return False
+    from docker.errors import NotFound
+
+    inspect: Callable[[str], dict[str, Any]] = api.inspect_image
+    try:
+        inherited = (inspect(image).get("Config") or {}).get("Labels") or {}
+    except NotFound:  # people may delete the image of a container that has ended
+        return False
+    return bool(inherited.get(LABEL_TASK_ID) == labels[LABEL_TASK_ID])

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from operator import methodcaller
+from typing import Any
 
 from attrs import field, frozen
 
@@ -36,9 +37,6 @@ from swarm.model.addresses.subnets import bridge_name
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
 from swarm.ports.storage.disk import make_directory
-
-if TYPE_CHECKING:
-    from docker import APIClient
 
 FILE_MODE = 0o444
 """The mode of secrets and configs that name none. A container may run as any user, and no other users are in it."""
@@ -133,13 +131,8 @@ class OwnContainer:
 
     async def _means(self, name: str, image: str) -> bool:
         """Whether a name stands for the image with this id."""
-        try:
-            found = await self._engine.call(partial(_inspect_image, image=name), is_read=True)
-        except EngineRefused as error:
-            if error.is_missing:
-                return False
-            raise
-        return bool(found["Id"] == image)
+        found = await self._engine.find("image", name)
+        return found is not None and found["Id"] == image
 
     async def _put_on_networks(self) -> None:
         """Connect the container to all networks but the first: older engines create containers on one network only."""
@@ -148,7 +141,7 @@ class OwnContainer:
             return
         for network in self._networks[1:]:
             if network not in found["NetworkSettings"]["Networks"]:
-                await self._engine.call(partial(_connect_container, container=found["Id"], network=network))
+                await self._engine.call(methodcaller("connect_container_to_network", found["Id"], network))
 
     async def hand_over_files(self) -> None:
         """Set owner and mode of secrets and configs. With an engine that maps users, their IDs on this machine are
@@ -168,7 +161,8 @@ class OwnContainer:
             source = image or self._spec.image
             image_volumes = await self._engine.call(partial(volumes_of_image, image=source), is_read=True)
             config = with_volumes(config, left, image_volumes)
-        create = partial(_create_container, name=self.name, config=config)
+        # From the Engine API's JSON, since the SDK's keyword arguments lag behind it.
+        create = methodcaller("create_container_from_config", config, self.name)
         try:
             made = await self._engine.call(create, failing_is_final=True)
             self.made = str(made["Id"])
@@ -184,25 +178,10 @@ class OwnContainer:
     async def inspect(self) -> dict[str, Any] | None:
         """The task's container. Ignores a container with the same name that does not belong to the task."""
         try:
-            found: dict[str, Any] = await self._engine.call(lambda api: api.inspect_container(self.name), is_read=True)
+            found = await self._engine.inspect("container", self.name)
         except EngineRefused as error:
             if error.is_missing and NO_CONTAINER in str(error).lower():
                 return None
             raise
         labels = found["Config"].get("Labels") or {}
         return found if labels.get(LABEL_TASK_ID) == self._workload.task_id else None
-
-
-def _create_container(api: APIClient, name: str, config: JsonObject) -> dict[str, Any]:
-    """Create a container from the Engine API's JSON, since the SDK's keyword arguments lag behind it."""
-    create: Callable[[JsonObject, str], dict[str, Any]] = api.create_container_from_config
-    return create(config, name)
-
-
-def _inspect_image(api: Any, image: str) -> dict[str, Any]:
-    found: dict[str, Any] = api.inspect_image(image)
-    return found
-
-
-def _connect_container(api: APIClient, container: str, network: str) -> None:
-    api.connect_container_to_network(container, network)

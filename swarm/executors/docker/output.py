@@ -163,7 +163,7 @@ class _Reading:
     container: str
     options: LogOptions
     tty: bool
-    told: _LastLine
+    sent: _LastLine
 
     def present(self) -> _Batches:
         """The output that exists. When following, a last line without a newline is left until it is complete."""
@@ -172,7 +172,7 @@ class _Reading:
             yield self._tail(options, options.tail)
         else:
             for batch in self._answer(options, has_end=not self.options.follow):
-                yield self.told.noted(batch)
+                yield self.sent.noted(batch)
         if self.options.joined and self.options.follow:
             yield (LogLine(Stream.STDOUT, b"", Instant(0.0), LineEnd.PIECE),)
 
@@ -180,7 +180,7 @@ class _Reading:
         """The output that follows. An engine may end a followed output before a last line without a newline, so it is
         asked again."""
         for batch in self._go_on(follow=True):
-            yield self.told.noted(batch)
+            yield self.sent.noted(batch)
         with suppress(ExecutorError):  # the container was removed at its end, so there is no more
             yield from self._go_on(follow=False)
 
@@ -188,33 +188,33 @@ class _Reading:
         """The last `count` complete lines, read from as many pieces as necessary."""
         pieces = count + 1
         while True:
-            pieces_told = Demultiplexer(tty=self.tty)
-            batches = self._answer(evolve(options, tail=pieces), pieces_told, has_end=not self.options.follow)
+            demultiplexer = Demultiplexer(tty=self.tty)
+            batches = self._answer(evolve(options, tail=pieces), demultiplexer, has_end=not self.options.follow)
             lines = [line for batch in batches for line in batch]
             found = last_lines(lines, count)
-            if pieces_told.pieces < pieces or sum(map(ends, lines)) > count:
-                deque(self.told.noted(lines), maxlen=0)  # lines that the tail leaves out count as returned too
+            if demultiplexer.pieces < pieces or sum(map(ends, lines)) > count:
+                deque(self.sent.noted(lines), maxlen=0)  # lines that the tail leaves out count as returned too
                 return found
             pieces *= 8
 
     def _go_on(self, *, follow: bool) -> Iterator[Iterable[LogLine]]:
         """The output that was not returned yet."""
-        options, told_at = evolve(self.options, follow=follow), self.told.last_at
-        if not told_at:  # there was no output, so a tail leaves nothing out
+        options, sent_at = evolve(self.options, follow=follow), self.sent.last_at
+        if not sent_at:  # there was no output, so a tail leaves nothing out
             yield from self._answer(evolve(options, tail=None))
             return
-        new = self.told.others()
+        new = self.sent.others()
         is_first = True
         with closing(self._answer(evolve(options, since=None, tail=AGAIN_MAX))) as batches:
             for batch in batches:
                 lines = list(batch)
-                if lines and is_first and lines[0].at > told_at:
+                if lines and is_first and lines[0].at > sent_at:
                     break
                 is_first = is_first and not lines
                 yield new(lines)
             else:
                 return
-        for batch in self._answer(evolve(options, since=Instant(told_at - OVERLAP_S), tail=None)):
+        for batch in self._answer(evolve(options, since=Instant(sent_at - OVERLAP_S), tail=None)):
             yield new(batch)
 
     def _answer(

@@ -21,8 +21,7 @@ from attrs import define, field
 
 from swarm.executors.abilities import BroughtImage, ClusterImages, RegistryLogin
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.docker.connection.context import in_context
-from swarm.executors.docker.connection.engine import Engine
+from swarm.executors.docker.connection.engine import Engine, in_context
 from swarm.executors.docker.logins import Login, login_for
 from swarm.model.image import registry_of, with_tag
 from swarm.ports import threads
@@ -77,13 +76,14 @@ class Images:
         return pull.brought
 
     async def _run(self, key: tuple[str, str], pull: _Pull, auth: Login | None) -> None:
-        pull.error = TemporaryError(f"pulling {key[0]} was interrupted")
+        image, _ = key
+        pull.error = TemporaryError(f"pulling {image} was interrupted")
         try:
-            if self.cluster is not None and "@" in key[0]:
-                pull.brought = await self.cluster.bring(key[0])
+            if self.cluster is not None and "@" in image:
+                pull.brought = await self.cluster.bring(image)
             if pull.brought is None:
-                login = await self.cluster.login(key[0]) if self.cluster is not None and auth is None else None
-                pulling = partial(self._pull, key[0], auth, login)
+                login = await self.cluster.login(image) if self.cluster is not None and auth is None else None
+                pulling = partial(self._pull, image, auth, login)
                 await threads.run_sync(pulling, limiter=self._limiter, abandon_on_cancel=True)
             pull.error = None
             self.pulled += 1

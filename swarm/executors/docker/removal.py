@@ -4,17 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from functools import partial
-from typing import TYPE_CHECKING
+from operator import methodcaller
 
 import trio
 
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.executors.docker.task_volumes import volumes_of
-
-if TYPE_CHECKING:
-    from docker import APIClient
 
 REMOVE_ATTEMPTS_MAX = 50
 REMOVE_PAUSE_S = 0.1
@@ -39,7 +35,7 @@ async def remove_container(engine: Engine, container: str, labels: Mapping[str, 
     for volume in volumes_of(labels):
         with insisting():
             try:
-                await engine.call(partial(_remove_volume, volume=volume))
+                await engine.call(methodcaller("remove_volume", volume))
             except EngineRefused as error:
                 if not (error.is_missing or error.is_conflict):  # a conflict: its successor uses it
                     raise
@@ -49,8 +45,9 @@ async def _remove_container(engine: Engine, container: str) -> None:
     for _ in range(REMOVE_ATTEMPTS_MAX):
         with insisting():
             try:
-                remove = partial(_remove_now, container=container)
-                return await engine.call(remove, is_removal=True)
+                return await engine.call(
+                    lambda api: api.remove_container(container, v=True, force=True), is_removal=True
+                )
             except EngineRefused as error:
                 if error.is_missing:
                     return None
@@ -58,11 +55,3 @@ async def _remove_container(engine: Engine, container: str) -> None:
                     raise
         await trio.sleep(REMOVE_PAUSE_S)
     raise TemporaryError(f"container {container} could not be removed: the engine says that its removal is in progress")
-
-
-def _remove_now(api: APIClient, container: str) -> None:
-    api.remove_container(container, v=True, force=True)
-
-
-def _remove_volume(api: APIClient, volume: str) -> None:
-    api.remove_volume(volume)

@@ -24,7 +24,7 @@ from swarm.executors.docker.config import (
     JsonObject,
     volumes_to_make,
 )
-from swarm.executors.docker.connection.engine import Engine, EngineRefused
+from swarm.executors.docker.connection.engine import Engine
 from swarm.model.shares import login_of, with_login
 from swarm.model.specs import EXTERNAL, ContainerSpec, GlobalJob, Mount, ReplicatedJob
 from swarm.model.states import MountType
@@ -51,8 +51,11 @@ async def make_volumes(engine: Engine, spec: ContainerSpec, workload: Workload |
                 "this node's engine cannot mount a part of a volume: that takes Docker Engine 26 or newer"
             )
     for mount in spec.mounts:
-        if mount.type is MountType.VOLUME and EXTERNAL in mount.options:
-            await _require(engine, mount.source)
+        name = mount.source
+        if mount.type is MountType.VOLUME and EXTERNAL in mount.options and await engine.find("volume", name) is None:
+            raise ExecutorError(
+                f"volume {name}, which is external, is not on this node; `docker volume create {name}` makes an empty one"
+            )
     for mount in volumes_to_make(spec):
         if workload is not None and (login := login_of(mount, workload.spec.task.files)) is not None:
             content = disk.read_bytes(workload.path_of(login)).decode(errors="surrogateescape")
@@ -60,18 +63,6 @@ async def make_volumes(engine: Engine, spec: ContainerSpec, workload: Workload |
         found = await engine.call(partial(_create_volume, mount=mount), failing_is_final=True)
         if problem := other_options(mount, found):
             raise ExecutorError(problem)
-
-
-async def _require(engine: Engine, name: str) -> None:
-    try:
-        await engine.call(lambda api: api.inspect_volume(name), is_read=True)
-    except EngineRefused as error:
-        if not error.is_missing:
-            raise
-        text = (
-            f"volume {name}, which is external, is not on this node; `docker volume create {name}` makes an empty one"
-        )
-        raise ExecutorError(text) from None
 
 
 def _create_volume(api: APIClient, mount: Mount) -> Mapping[str, Any]:
@@ -113,13 +104,8 @@ async def volumes_left(engine: Engine, workload: Workload, listed: Collection[Ma
     last = predecessor(listed, workload)
     if last is None or not may_have_volumes(last):
         return {}
-    try:
-        found: dict[str, Any] = await engine.call(lambda api: api.inspect_container(last["Id"]), is_read=True)
-    except EngineRefused as error:
-        if error.is_missing:
-            return {}
-        raise
-    return anonymous_volumes(found)
+    found = await engine.find("container", last["Id"])
+    return {} if found is None else anonymous_volumes(found)
 
 
 def may_have_volumes(listed: Mapping[str, Any]) -> bool:

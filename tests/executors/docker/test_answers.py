@@ -11,9 +11,8 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
-from swarm.executors.docker.connection.refusals import start_refusal
 from swarm.executors.docker.engine_events import parse_event
-from swarm.executors.docker.inspected import ENDED, decisive_health_output, first_ids, is_running
+from swarm.executors.docker.inspected import ENDED, decisive_health_output, first_ids, is_running, start_refusal
 from swarm.executors.docker.pulls import last_error, parse_auth
 from swarm.executors.docker.task_volumes import may_have_volumes, predecessor
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId

@@ -11,7 +11,7 @@ from attrs import evolve
 
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.docker import DockerExecutor
-from swarm.executors.docker.executor import SECOND_RUN_LOOK_S
+from swarm.executors.docker.executor import SECOND_RUN_CHECK_S
 from swarm.executors.docker.task_volumes import WITH_SUBPATHS
 from swarm.model.ids import FileNumber, NodeId, TaskId
 from swarm.model.specs import ContainerSpec, FileUse, Mount, ReplicatedJob
@@ -167,7 +167,7 @@ async def test_a_container_of_an_image_that_was_committed_from_a_task_is_its_mak
             await executor.discard(workload.task_id)
             assert workload.task_id not in await executor.known_tasks()
             api.restart(mine, timeout=0)
-            await trio.sleep(2 * SECOND_RUN_LOOK_S)
+            await trio.sleep(2 * SECOND_RUN_CHECK_S)
             assert api.inspect_container(mine)["State"]["Running"]
         finally:
             with trio.CancelScope(shield=True):

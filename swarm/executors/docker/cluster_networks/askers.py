@@ -7,7 +7,6 @@ cached until the container ends, since programs ask for names all the time. If t
 
 from __future__ import annotations
 
-from functools import partial
 from ipaddress import ip_interface
 from typing import Any
 
@@ -49,7 +48,7 @@ class Askers:
         tasks."""
 
     async def find(self, number: int, address: str) -> Asker | None:
-        """See `executors.base.KnowsAskers`."""
+        """See `executors.abilities.KnowsAskers`."""
         known = self._recall(number, address)
         if known is None:
             with trio.move_on_after(FIND_S):
@@ -69,18 +68,18 @@ class Askers:
             self._known.clear()
         try:
             container = await self._container_at(number, address)
-            found = await self._engine.call(lambda api: api.inspect_container(container), is_read=True)
+            found = await self._engine.inspect("container", container)
         except ExecutorError:
             return _Known(None, "", trio.current_time() + UNKNOWN_S)
         return _Known(asker_of(found), container, trio.current_time() + KNOWN_S)
 
     async def process_on(self, number: int) -> tuple[int, str]:
-        """See `executors.base.SeesAsContainers`."""
+        """See `executors.abilities.SeesAsContainers`."""
         try:
-            network = await self._engine.call(lambda api: api.inspect_network(bridge_name(number)), is_read=True)
+            network = await self._engine.inspect("network", bridge_name(number))
             gateway = next(each["Gateway"] for each in network["IPAM"]["Config"] if ":" not in each["Gateway"])
             for container in network["Containers"]:
-                found = await self._engine.call(partial(_inspected, container), is_read=True)
+                found = await self._engine.inspect("container", container)
                 if pid := int(found["State"]["Pid"]):
                     return pid, gateway
         except ExecutorError:
@@ -93,15 +92,11 @@ class Askers:
             del self._known[key]
 
     async def _container_at(self, number: int, address: str) -> str:
-        network = await self._engine.call(lambda api: api.inspect_network(bridge_name(number)), is_read=True)
+        network = await self._engine.inspect("network", bridge_name(number))
         for container, endpoint in network["Containers"].items():
             if endpoint["IPv4Address"] and str(ip_interface(endpoint["IPv4Address"]).ip) == address:
                 return str(container)
         raise ExecutorError(f"no container has {address}")
-
-
-def _inspected(container: str, api: Any) -> Any:
-    return api.inspect_container(container)
 
 
 def asker_of(found: dict[str, Any]) -> Asker:

@@ -7,7 +7,6 @@ the ports of a bridge. Only then the engine is asked.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from functools import partial
 from typing import Any
 
 from swarm.executors.base import ExecutorError
@@ -31,14 +30,14 @@ class Guests:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._ports: frozenset[tuple[str, str]] | None = frozenset()
-        """What was connected at the last look."""
+        """What was connected at the last call."""
         self._is_settled = True
         self.known: tuple[Guest, ...] = ()
         self.changed: Callable[[], None] = lambda: None
         """Called when `known` has changed."""
 
-    async def look(self, places: Collection[NetworkPlace], devices: Mapping[str, Device]) -> None:
-        """Look for them if something was connected to one of these networks, or disconnected."""
+    async def refresh(self, places: Collection[NetworkPlace], devices: Mapping[str, Device]) -> None:
+        """Ask for them if something was connected to one of these networks, or disconnected."""
         bridges = {bridge_name(place.number): place.name for place in places}
         ports = frozenset(
             [
@@ -54,7 +53,7 @@ class Guests:
         try:
             found = await self._find(bridges) if ports else []
         except ExecutorError:
-            self._ports = None  # the next look asks again
+            self._ports = None  # the next call asks again
             return
         if (known := tuple(_fitting(found))) != self.known:
             self.known = known
@@ -68,8 +67,7 @@ class Guests:
         guests = [one["Id"] for one in listed if LABEL_TASK_ID not in (one.get("Labels") or {})]
         found: list[Guest] = []
         for id in guests[:GUESTS_MAX]:
-            inspected = await self._engine.call(partial(_inspected, id), is_read=True)
-            found += _guests(inspected, bridges)
+            found += _guests(await self._engine.inspect("container", id), bridges)
         return found
 
 
@@ -81,11 +79,6 @@ def _fitting(guests: Iterable[Guest]) -> Iterator[Guest]:
         if size > NAMES_BYTES_MAX:
             return
         yield guest
-
-
-def _inspected(id: str, api: Any) -> dict[str, Any]:
-    found: dict[str, Any] = api.inspect_container(id)
-    return found
 
 
 def _guests(inspected: Mapping[str, Any], bridges: Mapping[str, str]) -> Iterator[Guest]:

@@ -74,7 +74,7 @@ log = logging.getLogger("swarm.docker")
 
 
 class Networks:
-    """See `executors.base.Networking`. `directory` is for files that containers get."""
+    """See `executors.abilities.Networking`. `directory` is for files that containers get."""
 
     def __init__(self, engine: Engine, node_id: NodeId, directory: str, links: Devices) -> None:
         self._engine = engine
@@ -112,11 +112,11 @@ class Networks:
             await self._try_out()
         except LinkError as error:
             return str(error)
-        found = await self._engine.look("bridges", lambda api: api.networks(filters={"driver": "bridge"}))
+        found = await self._engine.poll("bridges", lambda api: api.networks(filters={"driver": "bridge"}))
         bridges = [(each.get("Options") or {}).get(OPTION_BRIDGE) or f"br-{each['Id'][:12]}" for each in found]
         is_elsewhere = self._is_elsewhere or (bridges and not any(bridge in devices for bridge in bridges))
         if is_elsewhere:
-            version = await self._engine.look("version", lambda api: api.version())
+            version = await self._engine.poll("version", lambda api: api.version())
             return ENGINE_PODMAN if "Podman" in str(version.get("Components")) else ENGINE_ELSEWHERE
         return ENGINE_ELSEWHERE if await self._links.is_elsewhere(self._engine.address) else ""
 
@@ -140,15 +140,15 @@ class Networks:
     async def disconnect(self, number: int) -> None:
         """Remove the engine's network and the tunnel, unless another node of this machine has containers on it."""
         async with self._lock:
-            former = self._wanted.pop(number, None)
+            former, _ = self._wanted.pop(number, (None, None))
             found = await self._find(number)
-            if found is not None and is_ours(found) and found["Containers"]:
-                if former is not None:
-                    self._balancer.forget(number)
-                    with _translated():
-                        await self._links.remove_address(bridge_name(number), former[0].gateway)
-                return
             if found is not None and is_ours(found):
+                if found["Containers"]:
+                    if former is not None:
+                        self._balancer.forget(number)
+                        with _translated():
+                            await self._links.remove_address(bridge_name(number), former.gateway)
+                    return
                 await self._remove(found)
             with _translated():
                 await self._remove_tunnels(number, await self._links.devices())
@@ -161,7 +161,7 @@ class Networks:
         return await self._firewalls.admit([place for place, _ in self._wanted.values()], *gone)
 
     async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
-        """See `executors.base.Balancing`."""
+        """See `executors.abilities.Balancing`."""
         with _translated():
             await self._balancer.set(place, services)
 
@@ -176,8 +176,13 @@ class Networks:
         """Complete the networks of a container that is about to be created or started, and write its resolv.conf."""
         for place in places:
             await self._complete(place)
-        if places:
-            self._write_resolver_file(places, options)
+        if not places:
+            return
+        path, text = self.resolver_file(places, options), resolver_text(places, options).encode()
+        if not disk.is_file(path) or disk.read_bytes(path) != text:
+            disk.make_directory(self._directory)
+            disk.replace_bytes(path, text)
+            disk.set_mode(path, RESOLVER_FILE_MODE)
 
     def resolver_file(self, places: Sequence[NetworkPlace], options: Sequence[str] = ()) -> str:
         """The path of the resolv.conf for containers with these networks and resolver options.
@@ -189,15 +194,15 @@ class Networks:
 
     async def keep(self) -> None:
         """Complete the connected networks regularly, until cancelled."""
-        told: dict[str, str] = {}
+        logged: dict[str, str] = {}
         while True:
             with trio.move_on_after(KEEP_PERIOD_S):
                 await self._rules_removed()
             troubles = await self._complete_all() if self._wanted or self.guests.known else {}
             for name, why in troubles.items():
-                if told.get(name) != why:
+                if logged.get(name) != why:
                     log.warning("network %s has lost its devices or rules: %s", name, why)
-            told = troubles
+            logged = troubles
 
     async def _rules_removed(self) -> None:
         """Return when the rules of a network may have been removed, as by a reload of the machine's firewall."""
@@ -234,7 +239,7 @@ class Networks:
             devices = await self._links.devices()  # once for all: there may be hundreds of networks and containers
         except LinkError as error:
             return troubles | dict.fromkeys([place.name for place in places], str(error))
-        await self.guests.look(places, devices)
+        await self.guests.refresh(places, devices)
         for place in places:
             try:
                 with _translated():
@@ -369,16 +374,7 @@ class Networks:
             self._open.add(place.number)
 
     async def _find(self, number: int) -> dict[str, Any] | None:
-        """The engine's network, as inspected; None when there is none."""
-        try:
-            found: dict[str, Any] = await self._engine.call(
-                lambda api: api.inspect_network(bridge_name(number)), is_read=True
-            )
-        except EngineRefused as error:
-            if error.is_missing:
-                return None
-            raise
-        return found
+        return await self._engine.find("network", bridge_name(number))
 
     async def _remove(self, found: dict[str, Any]) -> None:
         try:
@@ -391,15 +387,6 @@ class Networks:
         for name in tunnel_names(number):
             if name in devices:
                 await self._links.remove(name)
-
-    def _write_resolver_file(self, places: Sequence[NetworkPlace], options: Sequence[str]) -> None:
-        path = self.resolver_file(places, options)
-        text = resolver_text(places, options).encode()
-        if disk.is_file(path) and disk.read_bytes(path) == text:
-            return
-        disk.make_directory(self._directory)
-        disk.replace_bytes(path, text)
-        disk.set_mode(path, RESOLVER_FILE_MODE)
 
 
 @contextmanager

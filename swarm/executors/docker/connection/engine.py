@@ -10,12 +10,14 @@ the engine's own words is final.
 
 from __future__ import annotations
 
+import json
 import logging
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from operator import methodcaller
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 
 import trio
 
@@ -23,16 +25,18 @@ from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.ports import threads
 from swarm.ports.network.engine_net import address_of, dial_engine, has_engine
 from swarm.ports.network.sockets import NOT_PERMITTED, why_nobody_answers
+from swarm.ports.storage import disk
 
 if TYPE_CHECKING:
     from docker import APIClient
 
 Result = TypeVar("Result")
+Kind: TypeAlias = Literal["container", "image", "network", "volume"]
 
 CHANGES_MAX = 8
 """Threads that let the engine change something at once. With 16 or 30, containers start no sooner."""
 READS_MAX = 8
-"""Threads that ask it something at once. They are apart, so that a look at a running container does not wait until
+"""Threads that ask it something at once. They are apart, so that a question about a running container does not wait until
 others have started."""
 REMOVALS_MAX = 2
 """Threads that remove containers which have ended. Nobody waits for those, but for others that start or stop."""
@@ -73,9 +77,9 @@ class Engine:
         self._change_limiter = trio.CapacityLimiter(CHANGES_MAX)
         self._read_limiter = trio.CapacityLimiter(READS_MAX)
         self._removal_limiter = trio.CapacityLimiter(REMOVALS_MAX)
-        self._look_limiter = trio.CapacityLimiter(1)
+        self._poll_limiter = trio.CapacityLimiter(1)
         self._unheard: dict[str, Any] = {}
-        """Results of `look` that came too late for the caller that asked, by subject."""
+        """Results of `poll` that came too late for the caller that asked, by subject."""
         self._client: APIClient | None = None
         self._connecting = threading.Lock()
         """Protects changes of `_client`."""
@@ -132,10 +136,10 @@ class Engine:
                     last.close()  # closes idle connections; those in use end by themselves
             return self._client
 
-    async def look(self, what: str, function: Callable[[APIClient], Result]) -> Result:
+    async def poll(self, what: str, function: Callable[[APIClient], Result]) -> Result:
         """Read something of the engine itself, for callers that ask repeatedly and do not wait long.
 
-        If the engine hangs, the thread stays busy after the caller has gone. So all looks share one thread, and those
+        If the engine hangs, the thread stays busy after the caller has gone. So all polls share one thread, and those
         for tasks stay free. A result that comes too late for one caller goes to the next one that asks for the same.
         """
 
@@ -145,9 +149,11 @@ class Engine:
             found: Result = self._unheard[what]
             return found
 
-        found = await self._run(read, self._look_limiter, is_read=True)
+        found = await self._run(read, self._poll_limiter, is_read=True)
         self._unheard.pop(what, None)
         return found
+
+    look = poll  # the released name
 
     async def call(
         self,
@@ -168,6 +174,20 @@ class Engine:
         if is_read or is_removal:
             limiter = self._read_limiter if is_read else self._removal_limiter
         return await self._run(function, limiter, failing_is_final=failing_is_final, is_read=is_read)
+
+    async def inspect(self, kind: Kind, name: str) -> dict[str, Any]:
+        """The engine's description of an object, given by its name or ID. Raises the same errors as `call`."""
+        found: dict[str, Any] = await self.call(methodcaller(f"inspect_{kind}", name), is_read=True)
+        return found
+
+    async def find(self, kind: Kind, name: str) -> dict[str, Any] | None:
+        """The same, or None if the engine has no such object."""
+        try:
+            return await self.inspect(kind, name)
+        except EngineRefused as error:
+            if error.is_missing:
+                return None
+            raise
 
     async def _run(
         self,
@@ -220,6 +240,26 @@ class Engine:
             self._surprises.add(text)
             log.error("the Docker SDK failed", exc_info=error)
         return TemporaryError(f"the Docker Engine at {self.address} cannot be used ({text})")
+
+
+def in_context(env: Mapping[str, str]) -> dict[str, str]:
+    """`env` with the address of the engine in its Docker context, unless it names an engine itself.
+
+    That is the one chosen with `docker context use`, which may be rootless or in a virtual machine. Raises
+    `ExecutorError` when there is no such context.
+    """
+    from docker.context.config import get_current_context_name, get_meta_file, get_tls_dir
+
+    name = env.get("DOCKER_CONTEXT") or get_current_context_name()
+    if env.get("DOCKER_HOST") or not name or name == "default":
+        return dict(env)
+    try:
+        host = json.loads(disk.read_bytes(get_meta_file(name)))["Endpoints"]["docker"]["Host"]
+    except (OSError, ValueError, KeyError, TypeError):
+        raise ExecutorError(f"there is no Docker context {name}; `docker context ls` has those that are") from None
+    keys = get_tls_dir(name, "docker")
+    secured = {"DOCKER_TLS_VERIFY": "1", "DOCKER_CERT_PATH": keys} if disk.is_directory(keys) else {}
+    return {**env, "DOCKER_HOST": str(host), **secured}
 
 
 def remedy(why: str, otherwise: str) -> str:

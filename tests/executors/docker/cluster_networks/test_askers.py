@@ -12,6 +12,7 @@ from attrs import define, field
 from swarm.executors.abilities import Asker
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.cluster_networks.askers import FIND_S, KNOWN_S, UNKNOWN_S, Askers
+from swarm.executors.docker.connection.engine import Engine
 
 
 @define
@@ -29,6 +30,8 @@ class ScriptedEngine:
         if self.is_silent:
             raise ExecutorError("the engine does not answer")
         return function(self)
+
+    inspect = Engine.inspect
 
     def inspect_network(self, name: str) -> Any:
         self.asked.append(name)

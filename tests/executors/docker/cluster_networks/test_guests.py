@@ -42,17 +42,17 @@ async def test_guests_are_looked_for_when_something_is_connected(tmp_path: Path)
     with fake.running():
         guests = Guests(Engine(fake.env))
         guests.changed = lambda: told.append(guests.known)
-        await guests.look([PLACE], {"other": evolve(PORT, bridge="br0")})
+        await guests.refresh([PLACE], {"other": evolve(PORT, bridge="br0")})
         assert not fake.requests, "nothing is on the network"
         listed = fake.answers["GET /containers/json"]
         fake.answers["GET /containers/json"] = (200, [])  # it is connected before it is listed
-        await guests.look([PLACE], {"veth1": PORT})
+        await guests.refresh([PLACE], {"veth1": PORT})
         fake.answers["GET /containers/json"] = listed
         for _ in "abc":
-            await guests.look([PLACE], {"veth1": PORT})
+            await guests.refresh([PLACE], {"veth1": PORT})
         assert told == [(Guest("a" * 12, "back", ("debug", "a" * 12, "db"), "10.64.1.5"),)]
         assert len(fake.requests) == 3, "the later looks asked nothing"
-        await guests.look([PLACE], {})
+        await guests.refresh([PLACE], {})
         assert told[1:] == [()] and len(fake.requests) == 3
 
 
@@ -61,15 +61,15 @@ async def test_an_engine_that_fails_is_asked_again(tmp_path: Path) -> None:
     fake = FakeEngine(tmp_path / "socket", answers={"GET /containers/json": (500, {"message": "busy"})})
     with fake.running():
         guests = Guests(Engine(fake.env))
-        await guests.look([PLACE], {"veth1": PORT})
+        await guests.refresh([PLACE], {"veth1": PORT})
         many = [{"Id": f"{number:064}", "Labels": {}} for number in range(2 * GUESTS_MAX)]
         inspected = {f"GET /containers/{one['Id']}/json": (200, container(str(one["Id"]))) for one in many}
         fake.answers = {"GET /containers/json": (200, many), **inspected}
-        await guests.look([PLACE], {"veth1": PORT})
+        await guests.refresh([PLACE], {"veth1": PORT})
         assert len(guests.known) == GUESTS_MAX
         long = container("a" * 64)
         long["NetworkSettings"]["Networks"]["swarm-3"]["Aliases"] = [f"{n}" * 250 for n in range(9)]  # type: ignore[index]
         fake.answers |= dict.fromkeys(inspected, (200, long))
-        await guests.look([PLACE], {"veth2": evolve(PORT, name="veth2")})
+        await guests.refresh([PLACE], {"veth2": evolve(PORT, name="veth2")})
         told = NodeDescription(guests=guests.known)
         assert 5 < len(guests.known) < GUESTS_MAX and len(dumps(told, NodeDescription)) < DESCRIPTION_BYTES_MAX / 2

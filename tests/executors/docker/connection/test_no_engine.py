@@ -22,8 +22,7 @@ from swarm.executors.base import (
     TemporaryError,
 )
 from swarm.executors.docker import DockerExecutor, factory
-from swarm.executors.docker.connection.context import in_context
-from swarm.executors.docker.connection.engine import READS_MAX, Engine, remedy
+from swarm.executors.docker.connection.engine import READS_MAX, Engine, in_context, remedy
 from swarm.executors.registry import installed, open_executors
 from swarm.model.ids import NodeId
 from swarm.model.specs import (
