@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 
 import trio
 from attrs import evolve
@@ -34,18 +35,15 @@ from swarm.actors.agent.reporter import GetStatuses, Reporter, SessionBegan, Ses
 from swarm.actors.agent.session import ManagerFinder, SessionDown, SessionItemCame, SessionLoop, SessionUp
 from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
 from swarm.actors.agent.tasks.leftovers import StrayKeeper, discard, tasks_kept_by
-from swarm.actors.agent.tasks.logs import Readers, send_logs
-from swarm.actors.agent.tasks.mounted_volumes import Use
+from swarm.actors.agent.tasks.logs import Readers
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
 from swarm.actors.agent.tasks.operations import TaskPorts
 from swarm.actors.agent.tasks.supervisor import RuntimeFailed, TaskRemoved
 from swarm.actors.agent.tasks.tasks import AgentTasks
 from swarm.executors.base import Executor, Workload
 from swarm.executors.guarded import GuardedExecutor
-from swarm.model.driver_volumes import owner_of
 from swarm.model.ids import NodeId, TaskId
-from swarm.model.mounts import driver_volumes
-from swarm.model.specs import ContainerSpec, NodeDescription, ProcessSpec, ServiceSpec
+from swarm.model.specs import NodeDescription
 from swarm.model.states import TaskState
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
@@ -56,13 +54,11 @@ from swarm.runtime import (
     Later,
     Ref,
     Scope,
-    StreamTurn,
     SwarmError,
     Turn,
     on,
 )
 from swarm.wire.messages.dispatcher import Assignments, LeaveNode, NodeHeartbeat, SessionChanged
-from swarm.wire.messages.node import ReadLogs, TaskLogLine
 
 log = logging.getLogger("swarm.agent")
 
@@ -171,7 +167,7 @@ class Agent(EnteredAgent):
             self._volumes,
         )
         if self._volumes is not None:
-            self._volumes.in_use = self._volumes_in_use
+            self._volumes.in_use = partial(self._tasks.volumes_in_use, self._volumes.given)
             self.job(self._volumes.run, name="volumes")
         await self._networks.open(scope, self._store)
         await self._mesh.open(scope)
@@ -189,9 +185,8 @@ class Agent(EnteredAgent):
     @on(SessionUp)
     def session_up(self, message: SessionUp, turn: Turn[None]) -> None:
         """Note the new session. Reports start with its first full set of assignments."""
-        self._session, self._number, self._sequence = message, message.number, None
-        self._files.session = self._strays.session = self._networks.session = self._usage.session = message
-        self._leases.session = message
+        self._use_session(message)
+        self._number, self._sequence = message.number, None
         self._waiting = self._refused = ""
         log.info("registered with the dispatcher through manager %s", message.manager)
 
@@ -205,11 +200,14 @@ class Agent(EnteredAgent):
         if message.is_copy:
             log.error("%s", message.why)
             await self._node.tell(StateIsCopy())
-        session, self._session, self._number = self._session, None, 0
-        self._files.session = self._strays.session = self._networks.session = self._usage.session = None
-        self._leases.session = None
+        session, self._number = self._session, 0
+        self._use_session(None)
         if session is not None and self._reporter is not None:
             await self._reporter.tell(SessionEnded(session.session_id))
+
+    def _use_session(self, session: SessionUp | None) -> None:
+        self._session = self._files.session = self._strays.session = session
+        self._networks.session = self._usage.session = self._leases.session = session
 
     @on(SessionItemCame)
     async def item_came(self, message: SessionItemCame, turn: Turn[None]) -> None:
@@ -258,7 +256,7 @@ class Agent(EnteredAgent):
         if assignments.full and not self._swept:
             self._swept = True
             for keeper in (*self._config.executors.values(), self._files):
-                self.job(self._look_for_leftovers, keeper)
+                self.job(self._find_leftovers, keeper)
             self.job(self._strays.run, name="strays")
             self.job(self._complete_tunnels)
 
@@ -271,18 +269,6 @@ class Agent(EnteredAgent):
     def _machine(self) -> NodeDescription:
         """What is known of the machine without its executors."""
         return evolve(self._config.base(), drivers=() if self._volumes is None else self._volumes.described)
-
-    def _volumes_in_use(self) -> set[Use]:
-        """The volumes of drivers that this node's tasks have. One that is yet to be prepared has none."""
-        assert self._volumes is not None, "it asks"
-        found: set[Use] = set()
-        for id, known in self._tasks.known.items():
-            state = (known.recorded_status if known.actor is None else known.actor.status).state
-            if state <= TaskState.RUNNING and (state >= TaskState.READY or id in self._volumes.given):
-                task, spec = known.stored.task, known.stored.spec
-                found.update([(source, owner_of(spec, task.slot, task.node_id)) for source in driver_volumes(spec)])
-        self._volumes.given &= self._tasks.known.keys()
-        return found
 
     def _measured_tasks(self) -> Iterable[MeasuredTask]:
         for known in self._tasks.known.values():
@@ -314,7 +300,7 @@ class Agent(EnteredAgent):
         for id in sorted(ids - owned):
             self.job(discard, keeper, id)
 
-    async def _look_for_leftovers(self, keeper: Executor | FileKeeper) -> None:
+    async def _find_leftovers(self, keeper: Executor | FileKeeper) -> None:
         await self.in_turn(self._discard_leftovers, keeper, await tasks_kept_by(keeper))
 
     # --- what others ask -------------------------------------------------------------------------------------------
@@ -328,7 +314,7 @@ class Agent(EnteredAgent):
             executors=self._describer.newest.executors,
             manager=session.manager if session is not None else NodeId(""),
             refused=self._refused,
-            grace_s=max((_grace_s(known.stored.spec) for known in self._tasks.known.values()), default=0.0),
+            grace_s=self._tasks.grace_s,
             notes=tuple(filter(None, (self._tasks.unable, self._strays.note, *self._describer.notes))),
         )
         self.answer_in_job(turn, self._with_running, status)
@@ -398,27 +384,6 @@ class Agent(EnteredAgent):
         session = self._session
         if session is None:
             raise SwarmError(ErrorCode.UNAVAILABLE, f"no manager can be notified now: {self._waiting}")
-        self.answer_in_job(turn, self._leave_node, session)
-
-    async def _leave_node(self, session: SessionUp) -> None:
-        await session.dispatcher.ask(LeaveNode(session.session_id), timeout_s=ASK_TIMEOUT_S)
-
-    @on(ReadLogs)
-    def read_logs(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
-        """Stream the merged output of these tasks until it has ended or the reader leaves."""
-        controllers = {}
-        for id in request.task_ids:
-            known = self._tasks.known.get(id)
-            if known is None:
-                continue
-            executor = self._config.executors.get(known.stored.spec.task.runtime_kind)
-            if executor is not None:
-                controllers[id] = (executor, self._workload(known.stored))
-        node_id = self._config.node_id
-        job = self.job(send_logs, turn.sink, controllers, request.options, node_id, self._readers, name="logs")
-        turn.sink.on_close(job.cancel)
-
-
-def _grace_s(spec: ServiceSpec) -> float:
-    runtime = spec.task.runtime
-    return runtime.stop_grace_s or 0.0 if isinstance(runtime, ProcessSpec | ContainerSpec) else 0.0
+        self.answer_in_job(
+            turn, partial(session.dispatcher.ask, LeaveNode(session.session_id), timeout_s=ASK_TIMEOUT_S)
+        )

@@ -1,4 +1,4 @@
-"""Gives the actor `exec` the way into this node's tasks, as a part of the actor `agent`."""
+"""The part of the actor `agent` that lets others into this node's tasks: programs of the actor `exec`, and readers of logs."""
 
 from __future__ import annotations
 
@@ -6,14 +6,15 @@ from attrs import evolve, frozen
 
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.reporter import GetStatuses
+from swarm.actors.agent.tasks.logs import Readers, send_logs
 from swarm.actors.agent.tasks.tasks import AgentTasks
-from swarm.executors.base import ExecutorError, Workload
+from swarm.executors.base import ExecutorError
 from swarm.executors.leased import LeasedController
 from swarm.executors.programs import RunsPrograms
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task
-from swarm.ports.storage.task_store import StoredTask
-from swarm.runtime import Actor, ErrorCode, Ref, Request, SwarmError, Turn, on
+from swarm.runtime import Actor, ErrorCode, Ref, Request, StreamTurn, SwarmError, Turn, on
+from swarm.wire.messages.node import ReadLogs, TaskLogLine
 
 ASK_S = 10.0
 
@@ -31,14 +32,12 @@ class ListTasksHere(Request[tuple[tuple[str, Task], ...]]):
 
 
 class EnteredAgent(Actor):
-    """Answers both."""
+    """Answers these two, and `ReadLogs`."""
 
     _config: AgentConfig
     _tasks: AgentTasks
     _reporter: Ref | None
-
-    def _workload(self, stored: StoredTask) -> Workload:
-        raise NotImplementedError
+    _readers: Readers
 
     @on(ListTasksHere)
     def list_tasks_here(self, request: ListTasksHere, turn: Turn[tuple[tuple[str, Task], ...]]) -> None:
@@ -63,7 +62,9 @@ class EnteredAgent(Actor):
         kind = known.stored.spec.task.runtime_kind
         executor = self._config.executors.get(kind)
         try:
-            controller: object = None if executor is None else executor.controller(self._workload(known.stored))
+            controller: object = (
+                None if executor is None else executor.controller(self._tasks.workload_of(known.stored))
+            )
         except ExecutorError as error:
             raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
         if isinstance(controller, LeasedController):
@@ -71,3 +72,17 @@ class EnteredAgent(Actor):
         if not isinstance(controller, RunsPrograms):
             raise SwarmError(ErrorCode.PRECONDITION, f"nothing can run inside of tasks of the executor {kind}")
         return controller
+
+    @on(ReadLogs)
+    def read_logs(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
+        """Stream the merged output of these tasks until it has ended or the reader leaves."""
+        tasks = {}
+        for id in request.task_ids:
+            known = self._tasks.known.get(id)
+            if known is None:
+                continue
+            executor = self._config.executors.get(known.stored.spec.task.runtime_kind)
+            if executor is not None:
+                tasks[id] = (executor, self._tasks.workload_of(known.stored))
+        job = self.job(send_logs, turn.sink, tasks, request.options, self._config.node_id, self._readers, name="logs")
+        turn.sink.on_close(job.cancel)

@@ -11,18 +11,23 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterable
-from typing import NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, NoReturn, TypeVar
 
 import trio
 from attrs import define, field
 
 from swarm.actors.agent.session import ManagerConnection
-from swarm.ca.identity import Peer, PeerRole
+from swarm.ca.identity import PeerRole
 from swarm.model.ids import NodeId
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError
 from swarm.runtime import ErrorCode, Ref, Request, Subscribe, SwarmError
 from swarm.wire.messages.dispatcher import ManagerAddress
+
+if TYPE_CHECKING:
+    from swarm.wire.routing.link import Link
+    from swarm.wire.routing.links import Links
+    from swarm.wire.routing.router import Router
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -56,43 +61,12 @@ def former_managers(known: Iterable[str], now: Collection[str]) -> tuple[str, ..
     return tuple(address for address in dict.fromkeys(known) if address not in now)[:FORMER_MAX]
 
 
-class ManagerLink(Protocol):
-    """The part of `wire.link.Link` that is used here."""
-
-    peer: Peer
-
-    @property
-    def is_open(self) -> bool: ...
-    def ref(self, to: str) -> Ref: ...
-    async def closed(self) -> str: ...
-    def close(self, reason: str) -> None: ...
-
-
-L_co = TypeVar("L_co", bound=ManagerLink, covariant=True)
-
-
-class ManagerDialler(Protocol[L_co]):
-    """The part of `wire.routing.links.Links` that is used here."""
-
-    async def to(self, address: str, *, timeout_s: float) -> L_co: ...
-    async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> L_co: ...
-
-
-class LocalActors(Protocol):
-    """The part of `wire.routing.router.Router` that is used here."""
-
-    me: Peer
-
-    def local(self, to: str) -> Ref: ...
-    def own(self, name: str) -> Ref | None: ...
-
-
 @define(eq=False)
 class _Served:
     """A manager reached over a link. `address` is the one that was dialled."""
 
     managers: Managers
-    link: ManagerLink
+    link: Link
     address: str
 
     @property
@@ -132,14 +106,14 @@ class Managers:
     """The managers that this node knows. Serves as the agent's `ManagerFinder`, and connects the renewer to the
     authority."""
 
-    links: ManagerDialler[ManagerLink]
-    router: LocalActors
+    links: Links
+    router: Router
     entropy: Entropy
     _weights: dict[str, float] = field(factory=dict, init=False)
     """Weight by host:port, for the managers that were listed last."""
     _former: tuple[str, ...] = field(default=(), init=False)
     """Former addresses of managers, latest first."""
-    _in_use: tuple[str, ManagerLink] | None = field(default=None, init=False)
+    _in_use: _Served | None = field(default=None, init=False)
     _leader: str = field(default="", init=False)
     """The leader's address as a manager named it; tried first, once."""
     _skip_here: bool = field(default=False, init=False)
@@ -168,7 +142,7 @@ class Managers:
 
     def observe(self, address: str, *, good: bool, error: SwarmError | None = None) -> None:
         """Record how a manager served."""
-        if not good and self._in_use is not None and self._in_use[0] == address:
+        if not good and self._in_use is not None and self._in_use.address == address:
             self._drop("trying another manager")
         if error is not None and error.code is ErrorCode.NOT_LEADER:
             self._leader = error.details.get(LEADER_DETAIL, "")
@@ -186,8 +160,8 @@ class Managers:
         if here is not None and not (self._skip_here and self.addresses):
             return _Here(self, NodeId(self.router.me.node_id), here)
         self._skip_here = False
-        if self._in_use is not None and self._in_use[1].is_open and not self._leader:
-            return _Served(self, self._in_use[1], self._in_use[0])
+        if self._in_use is not None and self._in_use.link.is_open and not self._leader:
+            return self._in_use
         refusals = []
         for address in self._order()[:TRIES_MAX]:
             try:
@@ -196,10 +170,10 @@ class Managers:
                 self.observe(address, good=False)
                 refusals.append(str(error))
                 continue
-            if self._in_use is not None and self._in_use[1] is not link:
+            if self._in_use is not None and self._in_use.link is not link:
                 self._drop("another manager is used")
-            self._in_use = (address, link)
-            return _Served(self, link, address)
+            self._in_use = _Served(self, link, address)
+            return self._in_use
         raise SwarmError(
             ErrorCode.UNAVAILABLE, "no manager answers: " + ("; ".join(refusals) or "this node knows none")
         )
@@ -209,7 +183,7 @@ class Managers:
         too."""
         if self._in_use is not None:
             if self.router.me.role is not PeerRole.MANAGER:
-                self._in_use[1].close(why)
+                self._in_use.link.close(why)
             self._in_use = None
 
     def _here(self, to: str) -> Ref | None:
@@ -287,7 +261,9 @@ class Managers:
             try:
                 return await here.ask(request, timeout_s=timeout_s)
             except SwarmError as error:
-                self._next_or_raise(error, refusals)
+                if error.code not in _NEXT:
+                    raise
+                refusals.append(error.text)
         for address in self._order():
             left = deadline - trio.current_time()
             if left <= 0:
@@ -297,16 +273,12 @@ class Managers:
             except DialError as error:
                 refusals.append(str(error))
             except SwarmError as error:
-                self._next_or_raise(error, refusals)
+                if error.code not in _NEXT:
+                    raise
+                refusals.append(error.text)
         raise SwarmError(
             ErrorCode.UNAVAILABLE, "no manager's authority answers: " + ("; ".join(refusals) or "this node knows none")
         )
-
-    @staticmethod
-    def _next_or_raise(error: SwarmError, refusals: list[str]) -> None:
-        if error.code not in _NEXT:
-            raise error
-        refusals.append(error.text)
 
     async def _ask_at(self, address: str, request: Request[R], *, anonymous: bool, timeout_s: float) -> R:
         dial_s = min(timeout_s, DIAL_TIMEOUT_S)

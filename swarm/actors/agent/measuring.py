@@ -69,18 +69,14 @@ class UsageKeeper:
         """Measure while something is wanted."""
         while True:
             self._changed = trio.Event()
-            if self._wanted and self.session is not None:
-                await self._report(self.session, await self._measure())
+            session = self.session
+            if self._wanted and session is not None and (usages := await self._measure()):
+                try:
+                    await session.dispatcher.ask(ReportUsage(session.session_id, usages), timeout_s=REPORT_S)
+                except SwarmError as error:
+                    log.debug("the tasks' usage was not reported: %s", error.text)
             with trio.move_on_after(PERIOD_S if self._wanted else float("inf")):
                 await self._changed.wait()
-
-    async def _report(self, session: SessionUp, usages: tuple[TaskUsage, ...]) -> None:
-        if not usages:
-            return
-        try:
-            await session.dispatcher.ask(ReportUsage(session.session_id, usages), timeout_s=REPORT_S)
-        except SwarmError as error:
-            log.debug("the tasks' usage was not reported: %s", error.text)
 
     async def _measure(self) -> tuple[TaskUsage, ...]:
         metrics = {one.service_id: one.metrics for one in self._wanted}

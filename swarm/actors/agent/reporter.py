@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from itertools import islice
 
 import trio
 from attrs import evolve, frozen
@@ -78,6 +79,12 @@ class GetStatuses(Request[dict[TaskId, TaskStatus]]):
 
 
 @frozen
+class _Session:
+    dispatcher: Ref
+    id: str
+
+
+@frozen
 class _Done:
     """What a job has achieved."""
 
@@ -100,7 +107,7 @@ class Reporter(Actor):
         self._store = store
         self._entropy = entropy
         self.newest: dict[TaskId, TaskStatus] = known if crashed is None else crashed.newest
-        self._session: tuple[Ref, str] | None = None if crashed is None else crashed._session
+        self._session: _Session | None = None if crashed is None else crashed._session
         self._unrecorded: dict[TaskId, None] = {} if crashed is None else dict.fromkeys(self.newest)
         self._unsent: dict[TaskId, None] = dict.fromkeys(self.newest)
         """Tasks whose newest status was not accepted in this session, recorded or not. Both are ordered sets, oldest
@@ -156,7 +163,7 @@ class Reporter(Actor):
     @on(SessionBegan)
     def began(self, message: SessionBegan, turn: Turn[None]) -> None:
         """Report what the managers do not know: usually nothing when only the leader has changed."""
-        self._session = (message.dispatcher, message.session_id)
+        self._session = _Session(message.dispatcher, message.session_id)
         known = message.known
         self._unsent = {id: None for id, status in self.newest.items() if not _is_same(status, known.get(id))}
         self._failures = 0
@@ -165,7 +172,7 @@ class Reporter(Actor):
     @on(SessionEnded)
     def ended(self, message: SessionEnded, turn: Turn[None]) -> None:
         """Keep unsent statuses for the next session."""
-        if self._session is not None and self._session[1] == message.session_id:
+        if self._session is not None and self._session.id == message.session_id:
             self._session = None
 
     @on(GetStatuses)
@@ -218,11 +225,11 @@ class Reporter(Actor):
         self.job(self._work, self._reports(self._unrecorded, len(self._unrecorded)), self._session, unsent)
 
     def _reports(self, ids: dict[TaskId, None], count: int) -> tuple[TaskReport, ...]:
-        return tuple(TaskReport(id, self.newest[id]) for id, _ in zip(ids, range(count), strict=False))
+        return tuple(TaskReport(id, self.newest[id]) for id in islice(ids, count))
 
     # --- jobs ------------------------------------------------------------------------------------------------------
     async def _work(
-        self, unrecorded: tuple[TaskReport, ...], session: tuple[Ref, str] | None, unsent: tuple[TaskReport, ...]
+        self, unrecorded: tuple[TaskReport, ...], session: _Session | None, unsent: tuple[TaskReport, ...]
     ) -> None:
         """Record, then report. Statuses that the disk refuses are reported all the same: tasks also end while disks are
         full."""
@@ -234,8 +241,7 @@ class Reporter(Actor):
             done = _Done(failed=error.text)
         try:
             if unsent and session is not None:
-                dispatcher, session_id = session
-                await dispatcher.ask(ReportStatus(session_id, unsent), timeout_s=REPORT_TIMEOUT_S)
+                await session.dispatcher.ask(ReportStatus(session.id, unsent), timeout_s=REPORT_TIMEOUT_S)
                 done = evolve(done, accepted=unsent)
         except SwarmError as error:
             done = self._refused(done, error, unsent)

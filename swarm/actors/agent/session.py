@@ -143,16 +143,10 @@ class SessionLoop:
                 await self._session(self._number)
             longer_s = min(BACKOFF_S_MIN + 2 * self._backoff_s, BACKOFF_S_MAX)
             self._backoff_s = BACKOFF_S_MIN if self._registered else longer_s
-            is_copy = self._is_copy()
-            await self._agent.tell(SessionDown(self._number, self._why, denied=self._is_denied(), is_copy=is_copy))
-            if is_copy:
+            down = _ended(self._number, self._why, self._error)
+            await self._agent.tell(down)
+            if down.is_copy:
                 return
-
-    def _is_denied(self) -> bool:
-        return self._error is not None and self._error.code is ErrorCode.DENIED
-
-    def _is_copy(self) -> bool:
-        return self._error is not None and COPY_DETAIL in self._error.details
 
     def _finish(self, why: str) -> None:
         if not self._why:
@@ -236,6 +230,12 @@ class SessionLoop:
                 self._finish(f"the machine's new description was not accepted: {error.text}")
                 return
             sent = description
+
+
+def _ended(number: int, why: str, error: SwarmError | None) -> SessionDown:
+    if error is None:
+        return SessionDown(number, why)
+    return SessionDown(number, why, denied=error.code is ErrorCode.DENIED, is_copy=COPY_DETAIL in error.details)
 
 
 def managers_in(refusal: SwarmError) -> tuple[ManagerAddress, ...]:

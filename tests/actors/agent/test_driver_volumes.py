@@ -10,7 +10,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.agent.tasks.mounted_volumes import LeaderFinder, VolumeKeeper
+from swarm.actors.agent.tasks.mounted_volumes import VolumeKeeper
 from swarm.model.driver_volumes import Claim, DriverVolume, VolumeOwner
 from swarm.model.ids import NodeId, Slot
 from swarm.model.specs import DriverVolumeSpec
@@ -61,7 +61,7 @@ class Leader:
 async def test_a_node_that_leaves_unmounts_its_volumes_first(autojump_clock: Any) -> None:
     """The next node would get a disk without what was not written yet."""
     machine = Machine()
-    keeper = VolumeKeeper(cast("Any", machine), cast("LeaderFinder", Leader()), lambda: None)
+    keeper = VolumeKeeper(cast("Any", machine), cast("Any", Leader()), lambda: None)
     keeper.in_use = lambda: {("data", VolumeOwner("db", Slot(1)))}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keeper.run)
@@ -99,5 +99,5 @@ async def test_a_handle_that_no_directory_can_have_stops_no_other_volume(
 
     machine = Picky()
     with trio.move_on_after(60):
-        await VolumeKeeper(cast("Any", machine), cast("LeaderFinder", Releasing()), lambda: None).run()
+        await VolumeKeeper(cast("Any", machine), cast("Any", Releasing()), lambda: None).run()
     assert not machine.here and set(reports) == {ReportVolumeReleased(name, "") for name in ("odd", "data")}

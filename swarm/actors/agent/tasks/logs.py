@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import trio
 from attrs import frozen
@@ -84,10 +84,8 @@ async def send_logs(
 
 async def _tell_when_settled(sink: Sink[TaskLogLine], order: TimeOrder, id: TaskId, node_id: NodeId) -> None:
     await order.settled.wait()
-    try:
+    with suppress(trio.BrokenResourceError):  # the reader has left, and this job is being cancelled
         await sink.send(TaskLogLine(id, node_id, Stream.STDOUT, Instant(0.0), b"", LineEnd.PIECE))
-    except trio.BrokenResourceError:
-        pass  # the reader has left, and this job is being cancelled
 
 
 @frozen

@@ -13,11 +13,12 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
-from typing import NoReturn, Protocol, TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar
 
 import trio
 from attrs import evolve
 
+from swarm.actors.agent.finder import Managers
 from swarm.actors.agent.tasks.driver_calls import DriverCalls, describe_driver, mount, unmount, without_secrets
 from swarm.csi.errors import CallError
 from swarm.executors.base import TemporaryError, Workload
@@ -28,21 +29,20 @@ from swarm.model.specs import ContainerSpec, DriverDescription, Mount
 from swarm.model.states import MountType
 from swarm.plan.nodes.leases import LEASE_S
 from swarm.ports.storage.volume_drivers import Place, VolumeDrivers
-from swarm.runtime import Request, Subscribe, SwarmError
+from swarm.runtime import Request, SwarmError
 from swarm.runtime.backoff import growing_pause_s
 from swarm.wire.messages import drivers as api
 
 log = logging.getLogger("swarm.volumes")
 
 R = TypeVar("R")
-T = TypeVar("T")
 
 Use: TypeAlias = tuple[str, VolumeOwner]
 """A mount's source, and whose it is."""
 
 LEADER = "driver-volumes"
-LOOK_S = 5.0
-"""Seconds between two looks for drivers and for what is to be unmounted."""
+CHECK_S = 5.0
+"""Seconds between two checks for drivers and for what is to be unmounted."""
 DESCRIBE_S = 30.0
 """Seconds between two questions to a driver that answers."""
 WINDOW = 16
@@ -52,33 +52,13 @@ WAIT_S = 10.0
 AGAIN_S_MAX = 30.0
 LEAVE_S = 30.0
 """How long a node that leaves waits for drivers."""
-LEAVE_LOOK_S = 0.1
-
-
-class LeaderFinder(Protocol):
-    """The part of `finder.Managers` that is used here."""
-
-    async def follow_leader(
-        self,
-        to: str,
-        request: Subscribe[T],
-        take: Callable[[T], object],
-        *,
-        window: int,
-        left: Callable[[], object],
-    ) -> NoReturn:
-        """Take what the leader says."""
-        ...
-
-    async def ask_leader(self, to: str, request: Request[R], *, timeout_s: float) -> R:
-        """The leader's answer."""
-        ...
+LEAVE_POLL_S = 0.1
 
 
 class VolumeKeeper:
     """The volumes of drivers on one node. The agent sets `in_use`; supervisors call `place` from their jobs."""
 
-    def __init__(self, drivers: VolumeDrivers, leader: LeaderFinder, changed: Callable[[], None]) -> None:
+    def __init__(self, drivers: VolumeDrivers, leader: Managers, changed: Callable[[], None]) -> None:
         self._drivers = drivers
         self._leader = leader
         self._changed = changed
@@ -88,7 +68,7 @@ class VolumeKeeper:
         """The tasks that have got their volumes since the daemon started."""
         self.described: tuple[DriverDescription, ...] = ()
         self._tasks: api.DriverTasks | None = None
-        """None until a leader has told, and once none has been heard for the length of a lease."""
+        """None until a leader has sent them, and once none has been heard for the length of a lease."""
         self.is_leaving = False
         """Whether the node leaves the cluster, so that no volume stays mounted."""
         self._news = trio.Event()
@@ -101,13 +81,13 @@ class VolumeKeeper:
     async def run(self) -> None:
         """Look after drivers and their volumes, once there are any."""
         while not self._drivers.names() and not self._drivers.places():  # noqa: ASYNC110  a directory has no event
-            await trio.sleep(LOOK_S)
+            await trio.sleep(CHECK_S)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow, nursery)
             nursery.start_soon(self._tidy, nursery)
             while True:
                 await self._describe()
-                await trio.sleep(LOOK_S if any(one.problem for one in self.described) else DESCRIBE_S)
+                await trio.sleep(CHECK_S if any(one.problem for one in self.described) else DESCRIBE_S)
 
     # --- what drivers can do ---------------------------------------------------------------------------------------
     async def _describe(self) -> None:
@@ -115,7 +95,7 @@ class VolumeKeeper:
         before = {one.name: one for one in self.described}
         found: dict[str, DriverDescription] = {}
 
-        async def look(name: str) -> None:
+        async def describe(name: str) -> None:
             try:
                 found[name] = await describe_driver(self._drivers, name)
             except CallError as error:
@@ -123,7 +103,7 @@ class VolumeKeeper:
 
         async with trio.open_nursery() as nursery:
             for name in {*self._drivers.names(), *before}:
-                nursery.start_soon(look, name)
+                nursery.start_soon(describe, name)
         described = tuple([found[name] for name in sorted(found)])
         if described != self.described:
             for one in described:
@@ -164,7 +144,7 @@ class VolumeKeeper:
         self._learn(self._tasks)
         with trio.move_on_after(LEAVE_S):
             while self._drivers.places():  # noqa: ASYNC110  a directory has no event
-                await trio.sleep(LEAVE_LOOK_S)
+                await trio.sleep(LEAVE_POLL_S)
 
     # --- mounts ----------------------------------------------------------------------------------------------------
     async def place(self, workload: Workload) -> Workload:
@@ -201,8 +181,8 @@ class VolumeKeeper:
         with trio.move_on_after(WAIT_S):
             while self._task_of(use) is None:
                 await self._news.wait()
-        found = self._task_of(use)
-        name = use[0] if found is None else found.volume.id
+        found, (source, _) = self._task_of(use), use
+        name = source if found is None else found.volume.id
         try:
             text = await self.ask(api.ConfirmVolume(name, task_id))
         except SwarmError as error:
@@ -232,7 +212,7 @@ class VolumeKeeper:
                 if place.directory not in under_way:
                     under_way.add(place.directory)
                     nursery.start_soon(one, place, names)
-            with trio.move_on_after(LOOK_S):
+            with trio.move_on_after(CHECK_S):
                 await news.wait()
 
     def _unneeded(self) -> list[tuple[Place, list[str]]]:
@@ -260,7 +240,7 @@ class VolumeKeeper:
             return Place(driver, handle, task.volume.id)
 
     async def _give_back(self, place: Place, names: Iterable[str]) -> None:
-        error = ""
+        error, tries = "", 0
         try:
             async with self._locks[place.directory]:
                 await unmount(self._drivers, place)
@@ -280,4 +260,4 @@ class VolumeKeeper:
             except SwarmError as unheard:
                 log.info("no leader learns of volume %s: %s", name, unheard.text)
         if error:
-            await trio.sleep(growing_pause_s(LOOK_S, AGAIN_S_MAX, self._errors[place.directory][0]))
+            await trio.sleep(growing_pause_s(CHECK_S, AGAIN_S_MAX, tries + 1))

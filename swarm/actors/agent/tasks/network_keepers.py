@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 import trio
 from attrs import evolve
@@ -26,7 +27,7 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import AddressOf
 from swarm.ports.packets.data_plane import DataPlane
 from swarm.ports.storage.task_store import TaskStore
-from swarm.runtime import ErrorCode, Ref, Scope, SwarmError
+from swarm.runtime import ErrorCode, Ref, Request, Scope, SwarmError
 from swarm.wire.messages.dispatcher import Assignments, AwaitDeparture, ConfirmNetworks
 
 JOIN_TIMEOUT_S = 60.0
@@ -83,17 +84,11 @@ class NetworkKeeper:
             return
         for network in await store.networks():
             self.table.take(network)
-        server, address_of, entropy, underlay = self._server, self._address_of, self._entropy, self._underlay
         balancer = None
         if isinstance(networking, Balancing):
-            balancing = networking
-            balancer = await scope.start("balancer", lambda: BalancerActor(balancing, self.table, entropy))
-        self._actor = await scope.start(
-            "networks",
-            lambda: NetworksActor(
-                self._node_id, networking, server, address_of, self.table, store, entropy, underlay, balancer
-            ),
-        )
+            balancer = await scope.start("balancer", partial(BalancerActor, networking, self.table, self._entropy))
+        parts = self._server, self._address_of, self.table, store, self._entropy, self._underlay, balancer
+        self._actor = await scope.start("networks", partial(NetworksActor, self._node_id, networking, *parts))
 
     async def tell(self, assignments: Assignments) -> None:
         """Pass on what a session said about this node's networks."""
@@ -113,7 +108,8 @@ class NetworkKeeper:
             return
         self._is_confirming = True
         while (newest := self._unconfirmed) is not None:
-            if newest[0] is self.session and not await self._has_confirmed(*newest):
+            session, assignments, came_s = newest
+            if session is self.session and not await self._has_confirmed(session, assignments, came_s):
                 await trio.sleep(DEPARTURE_RETRY_S)
             elif newest is self._unconfirmed:
                 self._unconfirmed = None
@@ -136,9 +132,7 @@ class NetworkKeeper:
 
     async def catch_up(self) -> None:
         """Wait until names and packet tables follow everything that was told before, or could not be changed."""
-        if self._actor is not None:
-            with suppress(SwarmError):
-                await self._actor.ask(SettleNetworks(), timeout_s=SETTLE_TIMEOUT_S)
+        await _try(self._actor, SettleNetworks(), SETTLE_TIMEOUT_S)
 
     async def depart(self, task_id: TaskId) -> None:
         """Wait until no node's names and virtual addresses lead to the task, for `DEPARTURE_S_MAX` at most."""
@@ -182,9 +176,7 @@ class NetworkKeeper:
 
     async def leave(self) -> None:
         """Leave all networks, if that is possible now."""
-        if self._actor is not None:
-            with suppress(SwarmError):
-                await self._actor.ask(LeaveNetworks(), timeout_s=LEAVE_TIMEOUT_S)
+        await _try(self._actor, LeaveNetworks(), LEAVE_TIMEOUT_S)
 
 
 class MeshKeeper:
@@ -200,21 +192,17 @@ class MeshKeeper:
         describe: Callable[[], None],
     ) -> None:
         """`describe` sends the managers a new description of this node."""
-        self._node_id = node_id
-        self._plane = plane
-        self._underlay = underlay
-        self._address_of = address_of
-        self._entropy = entropy
-        self._describe = describe
-        self._table = MeshTable()
+        self._make = (
+            None
+            if plane is None
+            else partial(Mesh, node_id, plane, address_of, MeshTable(), entropy, underlay, describe)
+        )
         self._actor: Ref | None = None
 
     async def open(self, scope: Scope) -> None:
         """Start the actor `mesh`, if this machine can use it."""
-        plane = self._plane
-        if plane is not None:
-            parts = self._address_of, self._table, self._entropy, self._underlay, self._describe
-            self._actor = await scope.start("mesh", lambda: Mesh(self._node_id, plane, *parts))
+        if self._make is not None:
+            self._actor = await scope.start("mesh", self._make)
 
     async def tell(self, assignments: Assignments) -> None:
         """Pass on a change of the published ports from a session."""
@@ -223,12 +211,15 @@ class MeshKeeper:
 
     async def catch_up(self) -> None:
         """Wait until the packet tables hold everything that was told before, for `CATCH_UP_S_MAX` at most."""
-        if self._actor is not None:
-            with suppress(SwarmError):
-                await self._actor.ask(CatchUp(), timeout_s=CATCH_UP_S_MAX)
+        await _try(self._actor, CatchUp(), CATCH_UP_S_MAX)
 
     async def leave(self) -> None:
         """Remove everything that belongs to the mesh, if that is possible now."""
-        if self._actor is not None:
-            with suppress(SwarmError):
-                await self._actor.ask(LeaveMesh(), timeout_s=LEAVE_TIMEOUT_S)
+        await _try(self._actor, LeaveMesh(), LEAVE_TIMEOUT_S)
+
+
+async def _try(actor: Ref | None, request: Request[None], timeout_s: float) -> None:
+    """Wait for the actor's answer, if this machine has the actor. A refusal ends the wait too."""
+    if actor is not None:
+        with suppress(SwarmError):
+            await actor.ask(request, timeout_s=timeout_s)

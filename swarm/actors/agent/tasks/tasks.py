@@ -11,11 +11,15 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from attrs import define, evolve, field
 
 from swarm.actors.agent.reporter import ForgetTask, StatusChanged
+from swarm.actors.agent.tasks.mounted_volumes import Use
 from swarm.actors.agent.tasks.operations import TaskPorts
 from swarm.actors.agent.tasks.supervisor import LIVES_MAX, RemoveTask, SetDesired, TaskActor
 from swarm.executors.base import Workload
+from swarm.model.driver_volumes import owner_of
 from swarm.model.ids import TaskId
+from swarm.model.mounts import driver_volumes
 from swarm.model.objects import Task, TaskStatus
+from swarm.model.specs import ContainerSpec, ProcessSpec
 from swarm.model.states import TaskState
 from swarm.plan.nodes.assignments import NodeSpecs
 from swarm.plan.nodes.task_step import failed
@@ -46,12 +50,10 @@ class KnownTask:
         """The status that the first supervisor starts from."""
         return self.stored.task.status if self.stored.status is None else self.stored.status
 
-    async def remove(self) -> None:
-        """Tell the supervisor, once, to remove the task."""
-        self.is_assigned = False
-        if self.ref is not None and not self.is_being_removed:
-            self.is_being_removed = True
-            await self.ref.tell(RemoveTask())
+    @property
+    def status(self) -> TaskStatus:
+        """The newest status."""
+        return self.recorded_status if self.actor is None else self.actor.status
 
 
 @define(eq=False)
@@ -109,7 +111,7 @@ class AgentTasks:
         self.ports: TaskPorts | None = None
         """None until the supervisors' scope is open. Nothing is assigned or removed before that."""
         self._record = AgentRecord(store)
-        self._workload_of = workload_of
+        self.workload_of = workload_of
         self._fell_behind = fell_behind
         self._specs = NodeSpecs()
         """The specs received in this session. Each task keeps its own as well."""
@@ -118,6 +120,26 @@ class AgentTasks:
     def unable(self) -> str:
         """Why this node takes no new tasks; empty when it does."""
         return f"this node takes no new tasks: {self._record.problem}" if self._record.problem else ""
+
+    @property
+    def grace_s(self) -> float:
+        """The longest grace period among the tasks, in seconds; services that set none do not count."""
+        runtimes = (known.stored.spec.task.runtime for known in self.known.values())
+        return max(
+            (one.stop_grace_s or 0.0 for one in runtimes if isinstance(one, ProcessSpec | ContainerSpec)), default=0.0
+        )
+
+    def volumes_in_use(self, given: set[TaskId]) -> set[Use]:
+        """The volumes of drivers that the tasks have. One that is yet to be prepared has none, unless it is in `given`. Tasks
+        that are gone are taken out of that."""
+        found: set[Use] = set()
+        for id, known in self.known.items():
+            state = known.status.state
+            if state <= TaskState.RUNNING and (state >= TaskState.READY or id in given):
+                task, spec = known.stored.task, known.stored.spec
+                found.update([(source, owner_of(spec, task.slot, task.node_id)) for source in driver_volumes(spec)])
+        given.intersection_update(self.known)
+        return found
 
     async def read(self) -> None:
         """Read the tasks that were recorded before the agent started."""
@@ -151,15 +173,14 @@ class AgentTasks:
         """Start the task's supervisor. When it crashes, a new one continues from its newest status."""
         assert self.ports is not None, "tasks are supervised once their scope is open"
         known, ports = self.known[id], self.ports
-        workload = self._workload_of(known.stored)
+        workload = self.workload_of(known.stored)
 
         def make() -> TaskActor:
-            before, task = known.actor, known.stored.task
-            status = known.recorded_status if before is None else before.status
-            known.crashes += before is not None
+            task = known.stored.task
+            known.crashes += known.actor is not None
             known.actor = TaskActor(
                 workload,
-                status,
+                known.status,
                 task.desired,
                 ports,
                 crashes=known.crashes,
@@ -171,10 +192,14 @@ class AgentTasks:
         known.ref = await ports.scope.start(f"task/{id}", make, restart=Restart(intensity=LIVES_MAX))
 
     async def remove(self, id: TaskId) -> None:
-        """Start removing the task; `removed` is called once nothing is left of it."""
+        """Tell the task's supervisor, once, to remove it; `removed` is called once nothing is left of it."""
         known = self.known.get(id)
-        if known is not None:
-            await known.remove()
+        if known is None:
+            return
+        known.is_assigned = False
+        if known.ref is not None and not known.is_being_removed:
+            known.is_being_removed = True
+            await known.ref.tell(RemoveTask())
 
     async def removed(self, id: TaskId) -> bool:
         """Forget a task of which nothing is left. Its record is deleted last, so that a crash only repeats the removal.
