@@ -27,7 +27,7 @@ from swarm.ca.certificates import (
 )
 from swarm.ca.identity import Peer, PeerRole
 from swarm.ca.renewal import EXPIRED_GRACE_S
-from swarm.ca.tokens import TokenError, check_root, parse_token, role_for, secret_digest
+from swarm.ca.tokens import JoinToken, TokenError, check_root, parse_token, role_for, secret_digest
 from swarm.model.changes import Create, Group, RefusalCode, Update
 from swarm.model.ids import ID_RANDOM_BYTES, Instant, NodeId, id_from_bytes
 from swarm.model.limited_tokens import LimitedToken, after_use, token_with
@@ -99,7 +99,7 @@ class CertificateAuthority(Actor):
     @on(RenewCertificate)
     def renew(self, request: RenewCertificate, turn: Turn[IssuedCertificate]) -> None:
         """Renew the certificate of the calling node."""
-        self.answer_in_job(turn, self._renew, request, turn.caller)
+        self.answer_in_job(turn, self._issue, request.csr_pem, NodeId(turn.caller.node_id))
 
     @on(RenewExpired)
     def renew_expired(self, request: RenewExpired, turn: Turn[IssuedCertificate]) -> None:
@@ -141,9 +141,6 @@ class CertificateAuthority(Actor):
             if result is None and _cluster_of(await self._own_copy()).signing_root == cluster.signing_root:
                 return IssuedCertificate(node_id, pem, cluster.trusted_roots, _addresses(view))
         raise SwarmError(ErrorCode.UNAVAILABLE, "too many machines join with limited tokens at once; try again")
-
-    async def _renew(self, request: RenewCertificate, caller: Caller) -> IssuedCertificate:
-        return await self._issue(request.csr_pem, NodeId(caller.node_id))
 
     async def _retire(self, request: RetireCertificates, caller: Caller) -> None:
         node_id = NodeId(caller.node_id)
@@ -295,28 +292,31 @@ def _denied(text: str) -> SwarmError:
     return SwarmError(ErrorCode.DENIED, text)
 
 
+def token_in(text: str) -> JoinToken:
+    """The token that somebody has typed. INVALID says what is wrong with it."""
+    try:
+        return parse_token(text)
+    except TokenError as error:
+        raise SwarmError(ErrorCode.INVALID, str(error)) from None
+
+
 def admit(text: str, cluster: Cluster, now: Instant) -> tuple[PeerRole, tuple[LimitedToken, ...]]:
     """The role that the token gives, and the cluster's limited tokens after this use.
 
     DENIED, or INVALID for a malformed token, says what to do.
     """
-    try:
-        token = parse_token(text)
-    except TokenError as error:
-        raise SwarmError(ErrorCode.INVALID, str(error)) from None
+    token = token_in(text)
     role = role_for(token, worker=cluster.tokens.worker, manager=cluster.tokens.manager)
     if role is not None:
         return role, cluster.limited_tokens
     try:
         check_root(token, cluster.root_certificate)
     except TokenError as error:
-        raise SwarmError(ErrorCode.DENIED, str(error)) from None
+        raise _denied(str(error)) from None
     limited = token_with(secret_digest(token), cluster.limited_tokens, now)
     if limited is not None:
-        given = PeerRole.MANAGER if limited.role is Role.MANAGER else PeerRole.WORKER
-        return given, after_use(limited, cluster.limited_tokens, now)
-    raise SwarmError(
-        ErrorCode.DENIED,
+        return PEER_ROLES[limited.role], after_use(limited, cluster.limited_tokens, now)
+    raise _denied(
         "this join token is not valid: it has expired, was used up, removed or rotated, or it was mistyped; "
         "print a valid one with `swarm token worker` or `swarm token manager` on a manager",
     )

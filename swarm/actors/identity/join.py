@@ -12,12 +12,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 import trio
-from attrs import field, frozen
+from attrs import define, field, frozen
 
-from swarm.actors.identity.authority import STORED_ROLES
+from swarm.actors.context import NodeNet
+from swarm.actors.identity.authority import STORED_ROLES, token_in
 from swarm.ca.certificates import (
     KEY_RANDOM_BYTES,
     SERIAL_RANDOM_BYTES,
@@ -33,7 +34,7 @@ from swarm.ca.certificates import (
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import Peer, PeerRole
 from swarm.ca.roots import check_new_root
-from swarm.ca.tokens import TokenError, check_root, parse_token
+from swarm.ca.tokens import TokenError, check_root
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.specs import NEW_CLUSTER, ClusterSettings, NodeSpec
@@ -46,9 +47,10 @@ from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.storage.unfinished import Founding
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
-from swarm.runtime.ref import Ref
 from swarm.wire.codec import declaration
 from swarm.wire.messages.ca import GetRootCertificate, IssuedCertificate, JoinWithToken, RenewExpired, RootCertificate
+from swarm.wire.routing.link import Link
+from swarm.wire.routing.links import Links
 from swarm.wire.signer import sign
 
 DIAL_TIMEOUT_S = 10.0
@@ -65,34 +67,21 @@ R = TypeVar("R")
 Progress = Callable[[str], None]
 
 
-class AnonymousLink(Protocol):
-    """A link to a manager that was dialled without a certificate; `wire.link.Link` is one implementation."""
+@define
+class AnonymousDialler:
+    """Connects a machine without a usable certificate to a manager."""
 
-    @property
-    def peer(self) -> Peer:
-        """The manager's identity, from its certificate."""
-        ...
-
-    def ref(self, to: str) -> Ref:
-        """One of the manager's actors."""
-        ...
-
-    def close(self, reason: str) -> None:
-        """End the link."""
-        ...
-
-
-class Dialler(Protocol):
-    """Connects a machine that is not a node yet to a manager."""
+    net: NodeNet
+    links: Links
 
     def trust(self, root_pem: bytes) -> None:
-        """Accept only servers whose certificate chains to these roots. Empty accepts any server, and then nothing
-        secret is sent."""
-        ...
+        """Accept only servers whose certificate one of these roots signed. Empty accepts any server; then nothing secret
+        is sent."""
+        self.net.set_credentials(Credentials(b"", b"", root_pem) if root_pem else None)
 
-    async def dial(self, address: str, *, timeout_s: float) -> AnonymousLink:
-        """A link without a certificate. `DialError` says what is wrong and what to do."""
-        ...
+    async def dial(self, address: str, *, timeout_s: float) -> Link:
+        """A link without a certificate."""
+        return await self.links.dial(address, anonymous=True, timeout_s=timeout_s)
 
 
 @frozen
@@ -185,7 +174,7 @@ async def join(
     token: str,
     settings: NodeSettings,
     *,
-    dialler: Dialler,
+    dialler: AnonymousDialler,
     clock: Clock,
     entropy: Entropy,
     progress: Progress = lambda text: None,
@@ -198,10 +187,7 @@ async def join(
     leader for `RETRY_FOR_S`).
     """
     state.require_empty()
-    try:
-        parsed = parse_token(token)
-    except TokenError as error:
-        raise SwarmError(ErrorCode.INVALID, str(error)) from None
+    parsed = token_in(token)
     root = await fetch_root(dialler, address, progress)
     try:
         check_root(parsed, root.pem)
@@ -233,7 +219,7 @@ async def renew_expired(
     state: StateDir,
     addresses: tuple[str, ...],
     *,
-    dialler: Dialler,
+    dialler: AnonymousDialler,
     clock: Clock,
     progress: Progress = lambda text: None,
 ) -> Credentials:
@@ -275,7 +261,7 @@ def certificate_problem(credentials: Credentials, clock: Clock) -> CertificateEx
     return None
 
 
-async def fetch_root(dialler: Dialler, address: str, progress: Progress) -> RootCertificate:
+async def fetch_root(dialler: AnonymousDialler, address: str, progress: Progress) -> RootCertificate:
     """The cluster's root, which the caller has to compare with its token's digest."""
     dialler.trust(b"")
     progress(f"asking {address} for the cluster's root certificate")
@@ -284,7 +270,7 @@ async def fetch_root(dialler: Dialler, address: str, progress: Progress) -> Root
 
 
 async def ask_trusted(
-    dialler: Dialler,
+    dialler: AnonymousDialler,
     address: str,
     cluster_id: str,
     request: Request[R],
@@ -311,7 +297,7 @@ async def ask_trusted(
 
 
 @asynccontextmanager
-async def _dialled(dialler: Dialler, address: str) -> AsyncIterator[AnonymousLink]:
+async def _dialled(dialler: AnonymousDialler, address: str) -> AsyncIterator[Link]:
     try:
         link = await dialler.dial(address, timeout_s=DIAL_TIMEOUT_S)
     except DialError as error:
@@ -322,7 +308,7 @@ async def _dialled(dialler: Dialler, address: str) -> AsyncIterator[AnonymousLin
         link.close("the certificate was asked for")
 
 
-async def _ask(link: AnonymousLink, request: Request[R], address: str) -> R:
+async def _ask(link: Link, request: Request[R], address: str) -> R:
     try:
         return await link.ref(declaration(request).to).ask(request, timeout_s=CALL_TIMEOUT_S)
     except SwarmError as error:

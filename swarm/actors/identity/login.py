@@ -6,8 +6,8 @@ never leaves.
 
 from __future__ import annotations
 
-from swarm.actors.identity.join import Progress, ask_trusted, fetch_root
-from swarm.actors.identity.startup import AnonymousDialler
+from swarm.actors.identity.authority import token_in
+from swarm.actors.identity.join import AnonymousDialler, Progress, ask_trusted, fetch_root
 from swarm.ca.certificates import (
     KEY_RANDOM_BYTES,
     CertificateError,
@@ -19,7 +19,7 @@ from swarm.ca.certificates import (
 )
 from swarm.ca.credentials import Credentials
 from swarm.ca.renewal import renew_at
-from swarm.ca.tokens import TokenError, check_root, parse_token
+from swarm.ca.tokens import TokenError, check_root
 from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.home import SCHEME
@@ -39,10 +39,7 @@ async def log_in(
     name: str, address: str, text: str, *, clock: Clock, entropy: Entropy, progress: Progress = lambda text: None
 ) -> Login:
     """The login of a person at the cluster whose manager is at this address. Raises `SwarmError`, which says what to do."""
-    try:
-        token = parse_token(text)
-    except TokenError as error:
-        raise SwarmError(ErrorCode.INVALID, str(error)) from None
+    token = token_in(text)
     async with open_net() as net, open_links(net, _Deaf(), clock=clock, entropy=entropy) as links:
         dialler = AnonymousDialler(net, links)
         root = await fetch_root(dialler, address, progress)

@@ -12,6 +12,8 @@ were on the disk in plain text, or under the previous unlock key.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Protocol, TypeVar
 
 import trio
@@ -45,7 +47,7 @@ from swarm.runtime.turn import Turn
 from swarm.wire.messages.ca import IssuedCertificate, RenewCertificate, RenewExpired, RetireCertificates
 
 ASK_TIMEOUT_S = 20.0
-LOOK_S = 60.0
+CLOCK_CHECK_S = 60.0
 """Seconds between checks of the wall clock while waiting. It jumps when a machine has slept, and a node that wakes up
 with an expired certificate can reach no manager until the next check."""
 
@@ -171,15 +173,14 @@ class Renewer(Actor):
         else:
             key_pem = new_key(self._entropy.bytes(KEY_RANDOM_BYTES))
             request = RenewCertificate(make_request(key_pem))
-        self.job(self._attempt, key_pem, request)
+        self.job(self._attempt, request, partial(self._answered, key_pem))
 
-    def _answered(self, key_pem: bytes, issued: IssuedCertificate | None, error: SwarmError | None) -> None:
+    def _answered(self, key_pem: bytes, issued: IssuedCertificate | SwarmError) -> None:
         """Store the new certificate or note the error, and plan the next attempt."""
         self._asking = False
         try:
-            if error is not None:
-                raise error
-            assert issued is not None, "an attempt has an answer or an error"
+            if isinstance(issued, SwarmError):
+                raise issued
             self._keep(issued, key_pem)
         except SwarmError as refusal:
             self._failed(f"the certificate was not renewed: {refusal.text}", refusal)
@@ -231,7 +232,8 @@ class Renewer(Actor):
         return is_left and wait_s(present, self._clock.now(), self._chance) > 0
 
     def _refuse_older(self) -> None:
-        self.job(self._retire, self._newest_for, RetireCertificates(self._credentials.certificate_pem))
+        request = RetireCertificates(self._credentials.certificate_pem)
+        self.job(self._attempt, request, partial(self._retired, self._newest_for))
 
     def _keep(self, issued: IssuedCertificate, key_pem: bytes) -> None:
         try:
@@ -283,30 +285,19 @@ class Renewer(Actor):
         """Sleep until the time has passed on either clock; `_begin` then checks whether an attempt is due."""
         end, due = trio.current_time() + seconds, self._clock.now() + seconds
         while (now := trio.current_time()) < end and self._clock.now() < due:
-            look_at = min(end, now + LOOK_S)
-            await trio.sleep_until(look_at)
+            check_at = min(end, now + CLOCK_CHECK_S)
+            await trio.sleep_until(check_at)
         await self.in_turn(self._begin, round)
 
-    async def _attempt(self, key_pem: bytes, request: RenewCertificate | RenewExpired) -> None:
-        issued: IssuedCertificate | None = None
-        problem: SwarmError | None = None
+    async def _attempt(self, request: Request[R], then: Callable[[R | SwarmError], None]) -> None:
+        """Ask the authority, and hand its answer or its refusal to `then`, in a turn."""
+        outcome: R | SwarmError
         try:
-            anonymous = isinstance(request, RenewExpired)
-            issued = await self._ask(request, anonymous=anonymous, timeout_s=ASK_TIMEOUT_S)
+            outcome = await self._ask(request, anonymous=isinstance(request, RenewExpired), timeout_s=ASK_TIMEOUT_S)
         except SwarmError as error:
-            problem = error
-        await self.in_turn(self._answered, key_pem, issued, problem)
-
-    async def _retire(self, generation: int, request: RetireCertificates) -> None:
-        problem: SwarmError | None = None
-        try:
-            await self._ask(request, anonymous=False, timeout_s=ASK_TIMEOUT_S)
-        except SwarmError as error:
-            problem = error
-        await self.in_turn(self._retired, generation, problem)
+            outcome = error
+        await self.in_turn(then, outcome)
 
     async def _tell_node(self, message: Message) -> None:
-        try:
+        with suppress(ActorDied):  # the node is stopping, and reads the files at its next start
             await self._node.tell(message)
-        except ActorDied:
-            pass  # the node is stopping, and reads the files at its next start

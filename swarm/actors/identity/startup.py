@@ -5,12 +5,19 @@ Options of this start replace stored values where these may change. Everything e
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from attrs import evolve
 
-from attrs import define, evolve
-
-from swarm.actors.context import DEFAULT_LISTEN, JoinTarget, NodeConfig, NodeNet, NodePorts
-from swarm.actors.identity.join import Made, NodeSettings, certificate_problem, join, new_cluster, renew_expired
+from swarm.actors.context import DEFAULT_LISTEN, JoinTarget, NodeConfig, NodePorts
+from swarm.actors.identity.join import (
+    AnonymousDialler,
+    Made,
+    NodeSettings,
+    Progress,
+    certificate_problem,
+    join,
+    new_cluster,
+    renew_expired,
+)
 from swarm.actors.identity.outside_root import new_cluster_outside
 from swarm.ca.credentials import Credentials
 from swarm.model.states import Role
@@ -18,26 +25,10 @@ from swarm.ports.clock import Clock
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.state_dir import StateDir
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.routing.link import Link
-from swarm.wire.routing.links import Links
 from swarm.wire.signer import asks_as
 
-
-@define
-class AnonymousDialler:
-    """Connects a machine without a usable certificate to a manager."""
-
-    net: NodeNet
-    links: Links
-
-    def trust(self, root_pem: bytes) -> None:
-        """Accept only servers whose certificate one of these roots signed. Empty accepts any server; then nothing secret
-        is sent."""
-        self.net.set_credentials(Credentials(b"", b"", root_pem) if root_pem else None)
-
-    async def dial(self, address: str, *, timeout_s: float) -> Link:
-        """A link without a certificate."""
-        return await self.links.dial(address, anonymous=True, timeout_s=timeout_s)
+REPLACED = ("hostname", "generic", "refuses", "docker_socket", "docker_group", "docker_mounts", "http")
+"""Options that replace the stored value of the same name, and nothing else."""
 
 
 async def identify(
@@ -45,7 +36,7 @@ async def identify(
     ports: NodePorts,
     state: StateDir,
     dialler: AnonymousDialler,
-    waiting: Callable[[str], None],
+    waiting: Progress,
 ) -> tuple[Made, bool]:
     """The node with its credentials, and whether a cluster was founded just now."""
     known = state.node()
@@ -82,7 +73,7 @@ async def _join(
     ports: NodePorts,
     state: StateDir,
     dialler: AnonymousDialler,
-    waiting: Callable[[str], None],
+    waiting: Progress,
 ) -> Made:
     """Join through the first manager that answers."""
     unreached: SwarmError | None = None
@@ -107,7 +98,7 @@ async def _join(
 
 
 async def _credentials(
-    state: StateDir, file: NodeFile, clock: Clock, dialler: AnonymousDialler, waiting: Callable[[str], None]
+    state: StateDir, file: NodeFile, clock: Clock, dialler: AnonymousDialler, waiting: Progress
 ) -> Credentials:
     """The node's own credentials, renewed if they have expired and a manager answers."""
     credentials = state.require_credentials()
@@ -151,52 +142,37 @@ def _addressed_as(file: NodeFile, known: NodeFile) -> NodeFile:
 def _remembered(config: NodeConfig, known: NodeFile) -> NodeFile:
     """The stored values, replaced by the options of this start. A new listen address also needs a new advertised
     address."""
-    file = known
-    if config.hostname is not None:
-        file = evolve(file, hostname=config.hostname)
+    _refuse_late_options(config, known)
+    file = evolve(known, **{name: value for name in REPLACED if (value := getattr(config, name)) is not None})
     if config.listen is not None and config.listen != file.listen:
         file = evolve(file, listen=config.listen, advertise="")
     if config.advertise is not None:
         file = evolve(file, advertise=config.advertise, advertise_found=False)
     if config.executor is not None:
         file = evolve(file, executors=() if config.executor == "auto" else (config.executor,))
-    if config.generic is not None:
-        file = evolve(file, generic=config.generic)
-    if config.refuses is not None:
-        file = evolve(file, refuses=config.refuses)
-    if config.docker_socket is not None:
-        file = evolve(file, docker_socket=config.docker_socket)
-    if config.docker_group is not None:
-        file = evolve(file, docker_group=config.docker_group)
-    if config.docker_mounts is not None:
-        file = evolve(file, docker_mounts=config.docker_mounts)
-    if config.http is not None:
-        file = evolve(file, http=config.http)
     if config.managers:
         file = evolve(file, managers=tuple(dict.fromkeys((*config.managers, *file.managers))))
+    return file
+
+
+def _refuse_late_options(config: NodeConfig, file: NodeFile) -> None:
+    """Options of a first start may be repeated, but not changed."""
     if config.labels is not None and config.labels != file.labels:
         raise SwarmError(
             ErrorCode.PRECONDITION,
             "--label is for a node's first start; its labels are kept by the cluster now",
             {"hint": "swarm node update NODE --label-add NAME=VALUE"},
         )
-    if config.new_cluster.autolock and not file.autolock:
-        raise SwarmError(
-            ErrorCode.PRECONDITION,
-            "--autolock is for a new cluster, and this node already belongs to one",
-            {"hint": "swarm cluster update --autolock"},
-        )
-    if config.signers and config.signers != file.signers:
-        raise SwarmError(
-            ErrorCode.PRECONDITION,
-            "--external-ca is for a new cluster, and this node already belongs to one",
-            {"hint": "swarm ca rotate --cert FILE --external-ca URL"},
-        )
     port = config.new_cluster.data_path_port
-    if port not in (0, file.data_path_port):
-        raise SwarmError(
-            ErrorCode.PRECONDITION,
-            "--data-path-port is for a new cluster, and this node already belongs to one",
-            {"hint": f"swarm cluster update --data-path-port {port}"},
-        )
-    return file
+    for flag, is_changed, hint in (
+        ("--autolock", config.new_cluster.autolock and not file.autolock, "swarm cluster update --autolock"),
+        (
+            "--external-ca",
+            config.signers and config.signers != file.signers,
+            "swarm ca rotate --cert FILE --external-ca URL",
+        ),
+        ("--data-path-port", port not in (0, file.data_path_port), f"swarm cluster update --data-path-port {port}"),
+    ):
+        if is_changed:
+            text = f"{flag} is for a new cluster, and this node already belongs to one"
+            raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})

@@ -15,7 +15,8 @@ from attrs import evolve, frozen
 
 from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeConfig, NodeContext, NodePorts
-from swarm.actors.identity.startup import AnonymousDialler, identify
+from swarm.actors.identity.join import AnonymousDialler
+from swarm.actors.identity.startup import identify
 from swarm.actors.node.every_node import NodeParts, start_actors
 from swarm.actors.node.facts import End, Facts
 from swarm.actors.node.machine import Machine, open_machine

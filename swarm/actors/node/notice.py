@@ -12,7 +12,7 @@ import trio
 
 from swarm.actors.context import NodePorts
 from swarm.actors.doctor.examiner import ACTOR
-from swarm.actors.identity.startup import AnonymousDialler
+from swarm.actors.identity.join import AnonymousDialler
 from swarm.ca.certificates import CertificateError, normalise_bundle
 from swarm.ports.network.net import DialError
 from swarm.ports.storage.node_file import NodeFile

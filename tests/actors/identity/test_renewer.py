@@ -39,7 +39,7 @@ NEXT_ROOT = pki.create_root(NEXT_KEY, SERIAL, START)
 @pytest.fixture(autouse=True)
 def looks_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
     """A look a minute for months of virtual time takes a minute of the real one; what is asked here is due in days."""
-    monkeypatch.setattr(renewer, "LOOK_S", 6 * 3600.0)
+    monkeypatch.setattr(renewer, "CLOCK_CHECK_S", 6 * 3600.0)
 
 
 class TrioClock:
@@ -187,7 +187,7 @@ async def test_a_machine_that_slept_past_the_end_renews_at_the_next_look(
         world, _ = await start(scope)
         await trio.sleep(DAY)
         monkeypatch.setattr(TrioClock, "slept_s", 100 * DAY)
-        await trio.sleep(renewer.LOOK_S + 1)
+        await trio.sleep(renewer.CLOCK_CHECK_S + 1)
         assert [anonymous for _, anonymous in world.authority.asked] == [True]
         assert world.told[-1].peer.expires_at > TrioClock().now()
 
