@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Iterator
 from typing import TypeVar
 
 import trio
@@ -20,15 +20,14 @@ from swarm.runtime.ref import Ref
 from swarm.wire.messages.doctor import ExamineNode, RelayExamination
 
 R = TypeVar("R")
-K = TypeVar("K")
 
-AT_ONCE = 50
+NODES_AT_ONCE = 50
 """Nodes that are asked at the same time. A healthy one answers within a tenth of a second."""
 ANSWER_S_MAX = NODE_S_MAX + 3.0
 """For the answer of a node, with its way."""
 RETURN_S = 5.0
 """For a node whose connection has just ended. It connects again within a second or two, if it can."""
-LOOK_S = 1.0
+AGAIN_S = 1.0
 """Between two tries."""
 UPGRADE = f"swarm --version; {RESTART}"
 AWAY = (
@@ -36,19 +35,6 @@ AWAY = (
     "`swarm node rm --force NAME`"
 )
 _NOT_THERE = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
-
-
-async def ask_all(asked: Iterable[K], ask: Callable[[K], Awaitable[None]]) -> None:
-    """Call `ask` for each, `AT_ONCE` at a time."""
-    places = trio.CapacityLimiter(AT_ONCE)
-
-    async def one(each: K) -> None:
-        async with places:
-            await ask(each)
-
-    async with trio.open_nursery() as nursery:
-        for each in asked:
-            nursery.start_soon(one, each)
 
 
 async def examine(manager: ManagerContext, node: Node) -> Answer | NoAnswer:
@@ -59,7 +45,7 @@ async def examine(manager: ManagerContext, node: Node) -> Answer | NoAnswer:
         is_changing = answer.may_return if isinstance(answer, NoAnswer) else answer.facts.state != READY
         if not is_changing or trio.current_time() >= until:
             return answer
-        await trio.sleep(LOOK_S)
+        await trio.sleep(AGAIN_S)
         node = manager.view().node(node.id) or node
 
 

@@ -18,7 +18,8 @@ import swarm
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.lookup import find_node, the_cluster
 from swarm.actors.control.requests import OperatorsActor
-from swarm.actors.doctor.asking import ask, ask_all, examine
+from swarm.actors.doctor.asking import NODES_AT_ONCE, ask, examine
+from swarm.actors.doctor.examiner import ask_all
 from swarm.actors.doctor.service_trials import used_services
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.store.messages import ProposeChanges
@@ -100,7 +101,7 @@ class Doctor(OperatorsActor):
         if one is None:
             write_s, problems = await self._try_log()
             findings += problems
-        if one is not None:
+        else:
             name = node_name(view, one.id)
             findings = [finding for finding in findings if name in (finding.node, *finding.peers)]
         count = len(nodes) if one is None else 1
@@ -129,7 +130,7 @@ class Doctor(OperatorsActor):
             found[node.id] = Examined(node, name, await examine(self._manager, node), needs_engine=needs_engine)
             sink.offer(Examination(len(found), len(nodes)))
 
-        await ask_all(nodes, examined)
+        await ask_all(nodes, examined, NODES_AT_ONCE)
         return with_locked([found[node.id] for node in nodes])
 
     async def _try_ways(self, examined: Sequence[Examined], one: Node | None, *, whole: bool) -> _Ways:
@@ -150,7 +151,7 @@ class Doctor(OperatorsActor):
                     found[id] = await ask(self._manager, me.node, request, RelayWays(id, request))
                     tried[id] = len(others)
 
-        await ask_all(ends, try_from)
+        await ask_all(ends, try_from, NODES_AT_ONCE)
         count = sum(tried.values())
         machines = Counter(address_of(each.node) for each in ends.values())
         apart = count_all(len(ends)) - sum(map(count_all, machines.values()))

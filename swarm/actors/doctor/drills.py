@@ -16,7 +16,6 @@ from swarm.actors.agent.entering import ListTasksHere
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import PeerRole
-from swarm.model.ids import NodeId
 from swarm.model.states import NodeState
 from swarm.plan.drills import Course, DrillReport, obstacles, why_no_quorum
 from swarm.runtime.actor import Actor, on
@@ -30,9 +29,9 @@ R = TypeVar("R")
 SECONDS_MIN = 5.0
 SECONDS_MAX = 600.0
 ASK_S = 10.0
-LOOK_S = 0.1
+SAMPLE_S = 0.1
 DECIDE_S = 30.0
-"""Longer than any election. A look that takes longer begins again, and the gap goes on."""
+"""Longer than any election. A question that takes longer begins again, and the gap goes on."""
 BACK_S_MAX = 120.0
 """How long the machine's return is waited for."""
 REPORTS_MAX = 20
@@ -116,21 +115,18 @@ class Drills(Actor):
             while (now := trio.current_time()) < until:
                 course.observe(manager.view(), now)
                 self._keep(id, course.report(now))
-                await trio.sleep(LOOK_S)
+                await trio.sleep(SAMPLE_S)
             course.end(now)
             measured, back_s = course.report(now), None
             while back_s is None and trio.current_time() < until + BACK_S_MAX:
-                await trio.sleep(LOOK_S)
-                if self._is_back(manager, course.node_id):
+                await trio.sleep(SAMPLE_S)
+                node = manager.view().node(course.node_id)
+                if node is not None and node.status.state is NodeState.READY:
                     back_s = trio.current_time() - until
             nursery.cancel_scope.cancel()
         self._keep(id, DrillReport(
             measured.node, seconds, course.leaderless_s, measured.noticed_s, back_s, measured.services, True
         ))  # fmt: skip
-
-    def _is_back(self, manager: ManagerContext, node_id: NodeId) -> bool:
-        node = manager.view().node(node_id)
-        return node is not None and node.status.state is NodeState.READY
 
     async def _measure_leader(self, manager: ManagerContext, course: Course) -> None:
         """Ask for what only a leader with a majority can answer, again and again."""
@@ -142,9 +138,9 @@ class Drills(Actor):
                 pass
             else:
                 now = trio.current_time()
-                course.leaderless_s = max(course.leaderless_s, now - last - LOOK_S)
+                course.leaderless_s = max(course.leaderless_s, now - last - SAMPLE_S)
                 last = now
-            await trio.sleep(LOOK_S)
+            await trio.sleep(SAMPLE_S)
 
     def _keep(self, id: str, report: DrillReport) -> None:
         self._reports[id] = report

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 import trio
 
@@ -200,7 +201,9 @@ class Examiner(Actor):
 
         async with self._turn:
             return ServiceFacts(
-                await _all(door, request.doors), await _all(name, request.names), await _all(image, request.images)
+                await ask_all(request.doors, door),
+                await ask_all(request.names, name),
+                await ask_all(request.images, image),
             )
 
     # --- for the leader --------------------------------------------------------------------------------------------
@@ -210,13 +213,9 @@ class Examiner(Actor):
         self._pass_on(turn, request.node_id, ExamineNode())
 
     @on(RelayServices)
-    def relay_services(self, request: RelayServices, turn: Turn[ServiceFacts]) -> None:
-        """Have a node that is connected here use services."""
-        self._pass_on(turn, request.node_id, request.request)
-
     @on(RelayWays)
-    def relay_ways(self, request: RelayWays, turn: Turn[WayFacts]) -> None:
-        """Have a node that is connected here try its ways."""
+    def relay_trial(self, request: RelayServices | RelayWays, turn: Turn[Any]) -> None:
+        """Have a node that is connected here use services, or try its ways."""
         self._pass_on(turn, request.node_id, request.request)
 
     def _pass_on(self, turn: Turn[R], node_id: NodeId, request: Request[R]) -> None:
@@ -224,16 +223,13 @@ class Examiner(Actor):
         if examiner is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"node {node_id} is not connected to this manager")
 
-        async def ask() -> R:
-            return await examiner.ask(request, timeout_s=NODE_S_MAX)
-
-        self.answer_in_job(turn, ask)
+        self.answer_in_job(turn, partial(examiner.ask, request, timeout_s=NODE_S_MAX))
 
 
-async def _all(ask: Callable[[T], Awaitable[str]], asked: Sequence[T]) -> tuple[str, ...]:
-    """The problem with each question, in order."""
-    found = [""] * len(asked)
-    places = trio.CapacityLimiter(AT_ONCE)
+async def ask_all(asked: Iterable[T], ask: Callable[[T], Awaitable[R]], at_once: int = AT_ONCE) -> tuple[R, ...]:
+    """What `ask` returns for each, in order. So many calls are under way at a time."""
+    found: dict[int, R] = {}
+    places = trio.CapacityLimiter(at_once)
 
     async def one(at: int, each: T) -> None:
         async with places:
@@ -242,4 +238,4 @@ async def _all(ask: Callable[[T], Awaitable[str]], asked: Sequence[T]) -> tuple[
     async with trio.open_nursery() as nursery:
         for at, each in enumerate(asked):
             nursery.start_soon(one, at, each)
-    return tuple(found)
+    return tuple([found[at] for at in sorted(found)])

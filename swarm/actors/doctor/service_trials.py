@@ -10,7 +10,8 @@ import trio
 from attrs import frozen
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.doctor.asking import ask, ask_all
+from swarm.actors.doctor.asking import NODES_AT_ONCE, ask
+from swarm.actors.doctor.examiner import ask_all
 from swarm.model.addresses.mesh import MESH_PLUGIN
 from swarm.model.ids import Instant, NodeId
 from swarm.model.image import registry_of
@@ -92,7 +93,7 @@ async def used_services(
                 facts: ServiceFacts = await ask(manager, one.node, request, RelayServices(one.node.id, request))
                 found[one.node.id] = Tried(published, names, pulled, facts, others)
 
-    await ask_all(answered, use)
+    await ask_all(answered, use, NODES_AT_ONCE)
     findings = [
         *refusal_findings(examined, running.refused),
         *service_findings(examined, found, list(running.ports.values())),

@@ -27,14 +27,15 @@ from swarm.actors.exec.running import run_here
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import PeerRole
 from swarm.executors.base import ExecutorError
-from swarm.executors.programs import Copy, Program, RunsPrograms
-from swarm.model.ids import NodeId, TaskId
+from swarm.executors.programs import Copy, Program
+from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.programs import command_text, named_here, runs, task_to_enter
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.message import Request
 from swarm.runtime.ref import Caller, Inlet, Ref, Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.programs import (
@@ -48,6 +49,7 @@ from swarm.wire.messages.programs import (
 )
 
 E = TypeVar("E", bound=Exception)
+R = TypeVar("R")
 
 log = logging.getLogger(__name__)
 
@@ -135,7 +137,9 @@ class Exec(Actor):
         """Run it here, or let another node do so. Only the first node, which knows the caller's `inbox`, may ask a manager in
         between."""
         if request.node_id == self._node.node_id:
-            entrance = await self._entrance(request.task_id) if request.task_id else None
+            entrance = None
+            if request.task_id:
+                entrance = await self._ask_agent(GetEntrance(request.task_id))
             async with self._input(request.session, caller) as typed:
                 return await run_here(request.wanted, entrance, self._node.ports.dial_engine, typed, sink, inbox or "")
         ways = tuple(self._ways_to(request.node_id, is_first=inbox is not None))
@@ -154,10 +158,10 @@ class Exec(Actor):
         )
         raise SwarmError(ErrorCode.NOT_FOUND, f"node {name} is not connected")
 
-    async def _entrance(self, task_id: TaskId) -> RunsPrograms:
+    async def _ask_agent(self, request: Request[R]) -> R:
         agent = self._node.router.own("agent")
         assert agent is not None, "it runs as long as this actor"
-        return await agent.ask(GetEntrance(task_id), timeout_s=ASK_S)
+        return await agent.ask(request, timeout_s=ASK_S)
 
     def _input(self, session: str, caller: Caller) -> AbstractAsyncContextManager[Inlet[ProgramInput]]:
         there = self.ref if caller.reach is None else caller.reach("exec")
@@ -182,9 +186,7 @@ class Exec(Actor):
 
     async def _own_task(self, who: str) -> Task:
         """A task of this worker."""
-        agent = self._node.router.own("agent")
-        assert agent is not None, "it runs as long as this actor"
-        known = await agent.ask(ListTasksHere(), timeout_s=ASK_S)
+        known = await self._ask_agent(ListTasksHere())
         found = named_here(known, who, (self._node.node_id, self._node.file.hostname))
         chosen = task_to_enter(found, self._node.node_id)
         if chosen is not None:

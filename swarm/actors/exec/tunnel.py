@@ -44,10 +44,10 @@ class TunnelStream(trio.abc.HalfCloseableStream):
         while not self._rest:
             try:
                 item = await self._output.receive()
-            except (trio.EndOfChannel, SwarmError) as error:
-                if isinstance(error, SwarmError):
-                    raise trio.BrokenResourceError(error.text) from None
+            except trio.EndOfChannel:
                 return b""
+            except SwarmError as error:
+                raise trio.BrokenResourceError(error.text) from None
             if item.exit_code is not None:
                 return b""
             self._rest = item.data

@@ -45,9 +45,9 @@ class Claims:
             return set()
         self._wanted = wanted
         before, self.refused = self.refused, self._plane.reserve(wanted)
-        for port in self.refused.keys() - before.keys():
+        for protocol, number in self.refused.keys() - before.keys():
             text = "this node does not answer at port %d/%s, which another program has: %s"
-            log.warning(text, port[1], port[0].value, self.refused[port])
+            log.warning(text, number, protocol.value, self.refused[protocol, number])
         changes = set(before.keys() ^ self.refused.keys())
         if changes:
             self._changed()

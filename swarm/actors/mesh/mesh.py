@@ -169,7 +169,7 @@ class Mesh(Actor):
         backends = self._newcomers.without(port, self._table.backends(port)) if port in self._table.ports() else None
         content = content_of_port(self._me, port, backends or (), self._here)
         if port in self._claims.refused:
-            content = {element: value for element, value in content.items() if element[0] is not Map.PORTS}
+            content = {(map, key): value for (map, key), value in content.items() if map is not Map.PORTS}
         if is_empty(content):
             if backends is None or owner not in self._tables.wanted:
                 content = {}
@@ -271,4 +271,5 @@ class Mesh(Actor):
 
 
 def _owner(port: PortKey) -> str:
-    return f"{port[0].value} . {port[1]}"
+    protocol, number = port
+    return f"{protocol.value} . {number}"

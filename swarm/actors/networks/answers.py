@@ -18,7 +18,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address, ip_network
-from typing import Protocol
 
 from swarm.actors.networks.dns import (
     TCP_BYTES_MAX,
@@ -37,7 +36,7 @@ from swarm.actors.networks.dns import (
 from swarm.model.addresses.networks_ipv6 import is_ipv6
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import is_id
-from swarm.plan.networks.names import TASKS_PREFIX, Found, addresses_for
+from swarm.plan.networks.names import TASKS_PREFIX, NameTable, addresses_for
 from swarm.ports.network.dns_net import Asked
 
 REVERSE_SUFFIX = ".in-addr.arpa"
@@ -52,16 +51,8 @@ _WORD_DIGITS = 4
 """Hexadecimal digits between two colons of an IPv6 address."""
 
 
-class Names(Protocol):
-    """The names of this node's networks. See `NameTable`."""
-
-    def find(self, network: str, name: str) -> Found: ...
-
-    def name_of(self, network: str, address: str) -> str: ...
-
-
 def reply_of_networks(
-    asked: Asked, question: Question, places: Sequence[NetworkPlace], names: Names, first: int, stack: str = ""
+    asked: Asked, question: Question, places: Sequence[NetworkPlace], names: NameTable, first: int, stack: str = ""
 ) -> bytes | None:
     """The reply of these networks to a container of this stack; None when they know nothing of the name.
 
@@ -101,12 +92,12 @@ def _address_in(name: str) -> str:
         return ""
 
 
-def is_contested(names: Names, networks: Iterable[str], name: str) -> bool:
+def is_contested(names: NameTable, networks: Iterable[str], name: str) -> bool:
     """Whether services of several stacks have the name on these networks, so that the reply depends on who asks."""
     return len({stack for network in networks for stack in names.find(network, name)}) > 1
 
 
-def is_known(names: Names, networks: Iterable[str], name: str) -> bool:
+def is_known(names: NameTable, networks: Iterable[str], name: str) -> bool:
     """Whether one of these networks has the name."""
     return any(names.find(network, name) for network in networks)
 

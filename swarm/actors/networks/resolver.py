@@ -16,7 +16,6 @@ import trio
 from attrs import evolve
 
 from swarm.actors.networks.answers import (
-    Names,
     is_contested,
     is_final,
     is_known,
@@ -31,6 +30,7 @@ from swarm.actors.networks.dns import Code, Question, code_of, is_query, read_qu
 from swarm.actors.networks.messages import FindAsker
 from swarm.executors.abilities import Asker
 from swarm.model.addresses.subnets import NetworkPlace
+from swarm.plan.networks.names import NameTable
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.dns_net import Asked, CannotListen, DnsNet
 from swarm.runtime.backoff import growing_pause_s
@@ -38,7 +38,7 @@ from swarm.runtime.backoff import growing_pause_s
 LISTEN_AGAIN_S = 0.1
 """First pause before trying a gateway address again that does not exist yet, or that the previous job still uses."""
 LISTEN_AGAIN_S_MAX = 5.0
-TOLD_AFTER = 8
+LOGGED_AFTER = 8
 """Failures to listen, about ten seconds, before one is logged: a bridge that is being created again is not worth a
 message."""
 OUTSIDE_MAX = 128
@@ -65,7 +65,7 @@ class Resolver:
         self._outside: Counter[str] = Counter()
         """Questions that wait for the machine's resolvers, by the container's address."""
 
-    async def serve(self, place: NetworkPlace, names: Names, find_asker: FindAsker | None = None) -> None:
+    async def serve(self, place: NetworkPlace, names: NameTable, find_asker: FindAsker | None = None) -> None:
         """Answer the containers on that network until cancelled. Retries while the address cannot be used.
 
         Other clients get no answer: through the machine, containers can reach the gateways of all its networks.
@@ -81,14 +81,14 @@ class Resolver:
                     await self._net.serve(place.gateway, subnet, answer)
                 except CannotListen as error:
                     failures += 1
-                    if failures == TOLD_AFTER:
+                    if failures == LOGGED_AFTER:
                         log.warning("containers here cannot look up names on network %s: %s", place.name, error)
                     await trio.sleep(growing_pause_s(LISTEN_AGAIN_S, LISTEN_AGAIN_S_MAX, failures))
         finally:
             self._served.remove(place)
 
     async def _answer(
-        self, place: NetworkPlace, names: Names, find_asker: FindAsker | None, asked: Asked
+        self, place: NetworkPlace, names: NameTable, find_asker: FindAsker | None, asked: Asked
     ) -> bytes | None:
         query = asked.query
         if not is_query(query):

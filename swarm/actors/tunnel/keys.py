@@ -6,7 +6,7 @@ import logging
 import math
 from collections.abc import Callable, Mapping, Sequence
 
-from swarm.actors.tunnel.messages import KeyStore, KeysWanted, Underlay
+from swarm.actors.tunnel.messages import KeysWanted, Underlay
 from swarm.ca.tunnel_keys import TUNNEL_KEY_BYTES, key_pair
 from swarm.model.addresses.tunnels import device_of
 from swarm.model.ids import Instant
@@ -15,6 +15,7 @@ from swarm.plan.networks.tunnels import OwnKey, Quiet, Remote, Seen, is_due, is_
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.files import StateDirError
+from swarm.ports.storage.state_dir import StateDir
 
 log = logging.getLogger("swarm.tunnel")
 
@@ -24,7 +25,7 @@ class NodeKeys:
     the other nodes."""
 
     def __init__(
-        self, underlay: Underlay, store: KeyStore, publish: Callable[[], None], clock: Clock, entropy: Entropy
+        self, underlay: Underlay, store: StateDir, publish: Callable[[], None], clock: Clock, entropy: Entropy
     ) -> None:
         self._underlay = underlay
         self._store = store

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Protocol
 
 import trio
 from attrs import evolve, frozen
@@ -14,32 +13,10 @@ from swarm.model.addresses.tunnels import HEADERS_BYTES
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.specs import TunnelKey
 from swarm.plan.networks.names import NetworkPeer
-from swarm.plan.networks.tunnels import OwnKey
 from swarm.runtime import Message, Request
 
 SETTLE_S_MAX = 10.0
 """Longest wait for the state of the tunnels. After that, packets are sent unencrypted where that is allowed."""
-
-
-class KeyStore(Protocol):
-    """Where this node keeps its own keys."""
-
-    def tunnel_keys(self) -> tuple[OwnKey, ...]:
-        """The stored keys, oldest first."""
-        ...
-
-    def save_tunnel_keys(self, keys: tuple[OwnKey, ...]) -> None:
-        """Replace the stored keys. Raises `StateDirError` if they cannot be written."""
-        ...
-
-    def tunnel_nodes(self) -> frozenset[NodeId]:
-        """The nodes that have answered inside the tunnels."""
-        ...
-
-    def save_tunnel_nodes(self, nodes: frozenset[NodeId]) -> None:
-        """Replace these nodes, so that packets to them stay encrypted when the daemon restarts. Raises `StateDirError`
-        too."""
-        ...
 
 
 @frozen

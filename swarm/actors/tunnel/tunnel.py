@@ -17,7 +17,7 @@ import trio
 from attrs import evolve, frozen
 
 from swarm.actors.tunnel.keys import NodeKeys
-from swarm.actors.tunnel.messages import KeyStore, KeysWanted, LeaveTunnels, Underlay, Wanted
+from swarm.actors.tunnel.messages import KeysWanted, LeaveTunnels, Underlay, Wanted
 from swarm.model.addresses.mesh import TUNNEL_DEVICES, TUNNEL_PORTS, has_mesh_address
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.tunnels import (
@@ -35,17 +35,18 @@ from swarm.ports.network.host_names import AddressOf
 from swarm.ports.network.tools import LinkError
 from swarm.ports.packets.wireguard import TunnelDevices
 from swarm.ports.storage.files import StateDirError
+from swarm.ports.storage.state_dir import StateDir
 from swarm.runtime import Actor, Turn, on
 from swarm.runtime.reconciler import Operation, Reconciler, Retry
 
 log = logging.getLogger("swarm.tunnel")
 
 TRY_S = 0.2
-"""Seconds between looks while new keys are being tried."""
+"""Seconds between checks while new keys are being tried."""
 TRIED_S = 10.0
 """Seconds after which a key without an answer is tried less often: its node is down, or a firewall blocks it."""
-LOOK_S = 5.0
-"""Seconds between looks otherwise. They restore devices that were removed."""
+CHECK_S = 5.0
+"""Seconds between checks otherwise. They restore devices that were removed."""
 REPLACING_S = 1.0
 """The same while some node has two keys."""
 ANEW_S = 60.0
@@ -86,7 +87,7 @@ class Tunnel(Actor):
         self,
         underlay: Underlay,
         devices: TunnelDevices,
-        store: KeyStore,
+        store: StateDir,
         publish: Callable[[], None],
         address_of: AddressOf,
         clock: Clock,
@@ -107,7 +108,7 @@ class Tunnel(Actor):
         self._silent: frozenset[str] = frozenset()
         """Hosts that were logged because they do not answer."""
         self._answering: trio.CancelScope | None = None
-        retry = Retry(LinkError, TRY_S, LOOK_S, entropy.uniform)
+        retry = Retry(LinkError, TRY_S, CHECK_S, entropy.uniform)
         self._reconciler = Reconciler(self, self._apply, self._ended, self._report, retry)
 
     async def started(self) -> None:
@@ -220,7 +221,7 @@ class Tunnel(Actor):
         log.warning("the tunnels to other nodes cannot be set up for now: %s", problem)
 
     def _ended(self, outcome: tuple[Seen, _Task] | LinkError) -> None:
-        """Publish which nodes are reached, and decide when to look again. If an operation fails twice in a row, ordinary
+        """Publish which nodes are reached, and decide when to check again. If an operation fails twice in a row, ordinary
         networks continue unencrypted."""
         if isinstance(outcome, LinkError):
             self._now = evolve(self._now, remotes=None, ways=frozenset(), ports=frozenset())
@@ -243,9 +244,9 @@ class Tunnel(Actor):
         if is_whole and self._keys.renew(tuple(remotes.values()), seen, now):
             self._changed_at = self._clock.monotonic()
             self._reconciler.want()
-        self._look_again(remotes)
+        self._plan_check(remotes)
 
-    def _look_again(self, remotes: Mapping[NodeId, Remote]) -> None:
+    def _plan_check(self, remotes: Mapping[NodeId, Remote]) -> None:
         """Soon while keys are being tried, otherwise every few seconds, and never without tunnels."""
         silent = frozenset(remote.host for id, remote in remotes.items() if not self._underlay.is_reached(id))
         has_two = any(len(remote.keys) > 1 for remote in remotes.values())
@@ -255,7 +256,7 @@ class Tunnel(Actor):
         if is_trying and not is_new:
             self._note_silent(silent)
         if remotes or is_replacing:
-            self._reconciler.again_in(TRY_S if is_trying and is_new else REPLACING_S if has_two else LOOK_S)
+            self._reconciler.again_in(TRY_S if is_trying and is_new else REPLACING_S if has_two else CHECK_S)
 
     async def _answer(self) -> None:
         try:

@@ -116,7 +116,8 @@ def _head(family: MetricFamily, *, openmetrics: bool) -> list[str]:
         unit = [f"# UNIT {name} {family.unit}"] if family.unit else []
         return [f"# TYPE {name} {type}", *unit, f"# HELP {name} {_escaped(family.help)}"]
     if type in (COUNTER, INFO):
-        name += family.samples[0][0]
+        suffix, _, _ = family.samples[0]
+        name += suffix
     type = GAUGE if type == INFO else type
     return [f"# HELP {name} {_escaped(family.help)}", f"# TYPE {name} {type}"]
 
