@@ -13,10 +13,9 @@ from functools import partial
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.requests import OperatorsActor, Read
 from swarm.actors.dispatcher.permitted import bounded_text
 from swarm.actors.store.messages import Committed, WatchStore
-from swarm.actors.volumes.moves import SIGN_S
+from swarm.actors.volumes.followed import SIGN_S, WATCH_WINDOW, FollowedActor
 from swarm.model.changes import Delete, Group, Kind, Update
 from swarm.model.driver_volumes import Claim, DriverVolume, owner_of
 from swarm.model.ids import NodeId, TaskId, Version
@@ -28,24 +27,20 @@ from swarm.plan.drivers.place import volume_text, why_none
 from swarm.plan.drivers.steps import CALL_S, Answer, answered, description_of, released, users
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import drivers as api
 
-WATCH_WINDOW = 256
 START_S = 10.0
 """Seconds within which a node may begin a call."""
 GONE_S = 1.1 * (START_S + CALL_S) + 5.0
 """Seconds after which no call goes on. Clocks of machines may run apart by a tenth."""
 
 
-class DriverVolumes(OperatorsActor):
+class DriverVolumes(FollowedActor[api.DriverTasks]):
     """Serves `swarm/wire/messages/drivers.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
-        self._followers: dict[NodeId, tuple[Sink[api.DriverTasks], api.DriverTasks | None]] = {}
-        """By node: where its tasks go, and the last ones sent. None for those that did not get through."""
         self._given: dict[str, float] = {}
         """When this leader first saw each call that is under way, or let it begin, by its monotonic clock."""
         self._untouched: set[str] = set()
@@ -74,29 +69,21 @@ class DriverVolumes(OperatorsActor):
     @on(api.FollowDriverTasks)
     def follow(self, request: api.FollowDriverTasks, turn: StreamTurn[api.DriverTasks]) -> None:
         """Send the node its tasks from now on."""
-        node, sink = NodeId(turn.caller.node_id) or self._me, turn.sink
-        sink.on_close(lambda: self._left(node, sink))
-        self._followers[node] = sink, None
+        node = self._caller(turn)
+        self._add_follower(node, turn.sink)
         self._tell(self._local(), [node])
-
-    def _left(self, node: NodeId, sink: Sink[api.DriverTasks]) -> None:
-        if node in self._followers and self._followers[node][0] is sink:
-            del self._followers[node]
 
     def _tell(self, view: StoreView, nodes: Iterable[NodeId]) -> None:
         for node in [node for node in nodes if node in self._followers]:
-            sink, before = self._followers[node]
-            now = tasks_of(view, node)
-            if now != before:
-                self._followers[node] = sink, now if sink.offer(now) else None
+            self._send(node, tasks_of(view, node))
 
     def _tell_again(self) -> None:
         """Repeat to each node what it has to do."""
-        for node, (sink, sent) in list(self._followers.items()):
-            if sent is None:
-                self._tell(self._local(), [node])
+        for node, sink in list(self._followers.items()):
+            if node in self._sent:
+                sink.offer(self._sent[node])
             else:
-                sink.offer(sent)
+                self._tell(self._local(), [node])
         self.after(SIGN_S, self._tell_again)
 
     # --- calls -----------------------------------------------------------------------------------------------------
@@ -121,12 +108,12 @@ class DriverVolumes(OperatorsActor):
     def report(self, request: api.ReportDriverAnswer, turn: Turn[None]) -> None:
         """Store the outcome of a call."""
         answer = evolve(request.answer, text=bounded_text(request.answer.text))
-        self._write(turn, partial(self._answered, request.volume, request.ticket, answer))
+        self._record(turn, partial(self._answered, request.volume, request.ticket, answer))
 
-    def _answered(self, name: str, ticket: str, answer: Answer, view: StoreView) -> tuple[Group, Read[None]]:
+    def _answered(self, name: str, ticket: str, answer: Answer, view: StoreView) -> Group:
         volume = view.volumes.of_drivers.named(name)
         after = None if volume is None else answered(volume, ticket, answer, self._clock.now())
-        return _change(volume, after), lambda _: None
+        return _change(volume, after)
 
     def _give_up(self, name: str, ticket: str) -> None:
         """End a call that was never answered."""
@@ -142,7 +129,7 @@ class DriverVolumes(OperatorsActor):
             volume = view.volumes.of_drivers.named(name)
             call = None if volume is None else volume.call
             text = "" if call is None else f"no answer from {node_name(view, call.node_id)}"
-            return self._answered(name, ticket, Answer("DEADLINE_EXCEEDED", text), view)[0], None
+            return self._answered(name, ticket, Answer("DEADLINE_EXCEEDED", text), view), None
 
         try:
             await self._commit_newest(decide, self._me)
@@ -153,19 +140,19 @@ class DriverVolumes(OperatorsActor):
     @on(api.ReportVolumeReleased)
     def released(self, request: api.ReportVolumeReleased, turn: Turn[None]) -> None:
         """Store that a node has unmounted a volume."""
-        node = NodeId(turn.caller.node_id) or self._me
+        node = self._caller(turn)
 
-        def decide(view: StoreView) -> tuple[Group, Read[None]]:
+        def decide(view: StoreView) -> Group:
             volume = view.volumes.of_drivers.named(request.volume)
             after = None if volume is None else released(volume, node, bounded_text(request.error))
-            return _change(volume, after), lambda _: None
+            return _change(volume, after)
 
-        self._write(turn, decide)
+        self._record(turn, decide)
 
     @on(api.ConfirmVolume)
     def confirm(self, request: api.ConfirmVolume, turn: Turn[str]) -> None:
         """Say what a task waits for. A node may have old news of its volumes, so it asks before each start."""
-        node = NodeId(turn.caller.node_id) or self._me
+        node = self._caller(turn)
         self._read(turn, False, lambda view: why_not_there(view, request.volume, node, request.task_id))
 
 

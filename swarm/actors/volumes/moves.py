@@ -12,9 +12,9 @@ from typing import TypeAlias
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.requests import OperatorsActor, Read
 from swarm.actors.dispatcher.permitted import bounded_text
 from swarm.actors.store.messages import Committed, WatchStore
+from swarm.actors.volumes.followed import SIGN_S, WATCH_WINDOW, FollowedActor
 from swarm.model.changes import Group, Kind
 from swarm.model.copies import CopyRound, Recovery
 from swarm.model.ids import NodeId
@@ -25,24 +25,16 @@ from swarm.plan.copies.loss import day_of, recovered, returned, set_aside
 from swarm.plan.moves.moves import copied, with_others
 from swarm.plan.networks.directory import address_of
 from swarm.runtime.actor import on
-from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.addresses import join_address
 from swarm.wire.messages import volume_moves as api
 
-WATCH_WINDOW = 256
-SIGN_S = 20.0
-"""Between two signs of life, by which nodes know that they follow the leader: see `Managers.follow_leader`."""
 
-
-class VolumeMoves(OperatorsActor):
+class VolumeMoves(FollowedActor[api.VolumeTasks]):
     """Serves `swarm/wire/messages/volume_moves.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
-        self._followers: dict[NodeId, tuple[Sink[api.VolumeTasks], api.VolumeTasks | None]] = {}
-        """By node: where its tasks go, and the last ones sent. None for a node that has heard nothing yet: it may still do
-        what an earlier leader wanted."""
         self._is_moving = True
 
     async def started(self) -> None:
@@ -59,75 +51,58 @@ class VolumeMoves(OperatorsActor):
     @on(api.FollowVolumeTasks)
     def follow(self, request: api.FollowVolumeTasks, turn: StreamTurn[api.VolumeTasks]) -> None:
         """Send the node its tasks from now on."""
-        node, sink = NodeId(turn.caller.node_id) or self._me, turn.sink
-        self._followers[node] = sink, None
-        sink.on_close(lambda: self._left(node, sink))
+        self._add_follower(self._caller(turn), turn.sink)
         self._tell(self._local())
-
-    def _left(self, node: NodeId, sink: Sink[api.VolumeTasks]) -> None:
-        if node in self._followers and self._followers[node][0] is sink:
-            del self._followers[node]
 
     def _tell_again(self) -> None:
         """Repeat to each node what it has to do."""
-        self._followers = {node: (sink, None) for node, (sink, _) in self._followers.items()}
+        self._sent.clear()
         self._tell(self._local())
         self.after(SIGN_S, self._tell_again)
 
     def _tell(self, view: StoreView) -> None:
         tasks = tasks_by_node(view)
         self._is_moving = bool(tasks)
-        for node, (sink, before) in list(self._followers.items()):
-            now = tasks.get(node, api.VolumeTasks())
-            if now != before and sink.offer(now):
-                self._followers[node] = sink, now
+        for node in list(self._followers):
+            self._send(node, tasks.get(node, api.VolumeTasks()))
 
     @on(api.ReportVolumeCopied)
     def report(self, request: api.ReportVolumeCopied, turn: Turn[None]) -> None:
         """Store that a node has got everything, or why not."""
-        target = NodeId(turn.caller.node_id) or self._me
+        node, error = self._caller(turn), bounded_text(request.error)
 
-        def decide(view: StoreView) -> tuple[Group, Read[None]]:
+        def decide(view: StoreView) -> Group:
             volume = view.volumes.named(request.volume)
-            if volume is None or volume.move is None or volume.move.target != target:
-                return (), lambda _: None
-            after = copied(view, volume, request.ticket, request.step, bounded_text(request.error))
-            return with_others(view, volume, after), lambda _: None
+            if volume is None or volume.move is None or volume.move.target != node:
+                return ()
+            return with_others(view, volume, copied(view, volume, request.ticket, request.step, error))
 
-        self._write(turn, decide)
+        self._record(turn, decide)
 
     @on(api.ReportCopyKept)
     def kept(self, request: api.ReportCopyKept, turn: Turn[None]) -> None:
         """Store that a node has a copy, or why not."""
-        target = NodeId(turn.caller.node_id) or self._me
+        node, error = self._caller(turn), bounded_text(request.error)
 
-        def decide(view: StoreView) -> tuple[Group, Read[None]]:
-            now, told, error = self._clock.now(), request, bounded_text(request.error)
-            group = kept(view, told.ticket, target, now, age_s=told.age_s, paused_s=told.paused_s, error=error)
-            return group, lambda _: None
+        def decide(view: StoreView) -> Group:
+            now = self._clock.now()
+            return kept(view, request.ticket, node, now, age_s=request.age_s, paused_s=request.paused_s, error=error)
 
-        self._write(turn, decide)
+        self._record(turn, decide)
 
     @on(api.ReportCopyUsed)
     def used(self, request: api.ReportCopyUsed, turn: Turn[None]) -> None:
         """Store that a copy has taken the place of a lost volume, or why not."""
-        target = NodeId(turn.caller.node_id) or self._me
-
-        def decide(view: StoreView) -> tuple[Group, Read[None]]:
-            now, error = self._clock.now(), bounded_text(request.error)
-            return recovered(view, request.moment, target, now, error, is_gone=request.is_gone), lambda _: None
-
-        self._write(turn, decide)
+        node, error, is_gone = self._caller(turn), bounded_text(request.error), request.is_gone
+        self._record(
+            turn, lambda view: recovered(view, request.moment, node, self._clock.now(), error, is_gone=is_gone)
+        )
 
     @on(api.ReportSetAside)
     def set_aside(self, request: api.ReportSetAside, turn: Turn[None]) -> None:
         """Store under which name a node keeps its former data, or why not."""
-        target = NodeId(turn.caller.node_id) or self._me
-
-        def decide(view: StoreView) -> tuple[Group, Read[None]]:
-            return set_aside(view, request.volume, target, request.name, bounded_text(request.error)), lambda _: None
-
-        self._write(turn, decide)
+        node, error = self._caller(turn), bounded_text(request.error)
+        self._record(turn, lambda view: set_aside(view, request.volume, node, request.name, error))
 
 
 AnyTask: TypeAlias = api.VolumeTask | api.ArrivalTask | api.CopyTask | api.UseCopyTask | api.SetAsideTask
