@@ -49,8 +49,8 @@ from swarm.wire.messages.secrets import UpdateFile
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 20.0
-"""Between two looks for missing copies, and between two signs of life on the streams of orders."""
+CHECK_S = 20.0
+"""Between two checks for missing copies, and between two signs of life on the streams of orders."""
 MAKING_S = 600.0
 """A copy that has not arrived after this time is ordered again, perhaps on another node."""
 TROUBLES_MAX = 1_000
@@ -92,7 +92,12 @@ class Images(OperatorsActor):
             if node is None:
                 return api.ImageHolders((), "")
             is_theirs = any(image.digest == request.digest for image in node.description.images)
-            return api.ImageHolders(_holders(view, request.digest, asker), address_of(node), is_theirs)
+            holders = [
+                api.ImageHolder(node_name(view, one.id), join_address(host, one.description.images_port), is_ready)
+                for one, is_ready in holders_of(view, request.digest)
+                if one.id != asker and (host := address_of(one))
+            ]
+            return api.ImageHolders(tuple(holders), address_of(node), is_theirs)
 
         self._read(turn, False, answer)
 
@@ -180,7 +185,7 @@ class Images(OperatorsActor):
     # --- copies ----------------------------------------------------------------------------------------------------
     async def _keep_copies(self) -> None:
         while True:
-            await trio.sleep(LOOK_S)
+            await trio.sleep(CHECK_S)
             for follower in self._followers.values():
                 follower.offer(api.ImageOrder())
             try:
@@ -295,17 +300,16 @@ class Images(OperatorsActor):
     async def _prune_all(self, is_plan: bool) -> api.Unused:
         view = await self._barrier()
         needs = needs_of(view)
-        found = [
-            image for image in self._prunable(view) if image.digest in needs
-        ]  # of old revisions; nodes name all others
+        # Those of old revisions; nodes name all others.
+        found = [image for image in self._prunable(view) if image.digest in needs]
         self._tickets += 1
         report = self._reports[self._tickets] = Reports()
         order = api.ImageOrder(ticket=self._tickets, clean_all=not is_plan)
         nodes = [node.id for node in view.nodes() if "docker" in node.description.executors]
         report.awaited = {node for node in nodes if self._order(node, order)}
         with trio.move_on_after(REPORT_S):
-            while report.awaited:
-                await report.changed.wait()
+            if report.awaited:
+                await report.complete.wait()
         del self._reports[order.ticket]
         for node, images in report.images.items():
             found += [evolve(image, node=node_name(view, node)) for image in images]
@@ -319,8 +323,8 @@ class Images(OperatorsActor):
         if report is not None and node in report.awaited:
             report.images[node] = request.images
             report.awaited.remove(node)
-            report.changed.set()
-            report.changed = trio.Event()
+            if not report.awaited:
+                report.complete.set()
 
     @on(api.FindNeededImages)
     def needed(self, request: api.FindNeededImages, turn: Turn[tuple[str, ...]]) -> None:
@@ -334,18 +338,7 @@ class Reports:
 
     awaited: set[NodeId] = field(factory=set)
     images: dict[NodeId, tuple[api.Prunable, ...]] = field(factory=dict)
-    changed: trio.Event = field(factory=trio.Event)
-
-
-def _holders(view: StoreView, digest: str, asker: NodeId) -> tuple[api.ImageHolder, ...]:
-    """The holders as the asking node needs them."""
-    return tuple(
-        [
-            api.ImageHolder(node_name(view, node.id), join_address(host, node.description.images_port), is_ready)
-            for node, is_ready in holders_of(view, digest)
-            if node.id != asker and (host := address_of(node))
-        ]
-    )
+    complete: trio.Event = field(factory=trio.Event)
 
 
 async def renewed(host: str, login: RegistryLogin) -> RegistryLogin:

@@ -7,40 +7,44 @@ managers learn what this node has from its description, and name it to nodes tha
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 from attrs import evolve
 
 from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeContext
-from swarm.actors.images.prune_all import prune
 from swarm.executors.abilities import BroughtImage, RegistryLogin
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.model.image import image_name, with_tag
 from swarm.model.specs import HeldImage, NodeDescription
 from swarm.plan.images.holders import why_unreachable
 from swarm.plan.images.logins import host_of
-from swarm.plan.images.needs import GRANT_S
+from swarm.plan.images.needs import GRANT_S, reference_of
 from swarm.ports.image_mover import ImageMover
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.message import Request
 from swarm.wire.addresses import join_address, split_address
 from swarm.wire.messages.images import (
     FindImage,
+    FindNeededImages,
     FollowImageOrders,
     GetRegistryLogin,
     ImageHolders,
     ImageOrder,
     ImageOrigin,
     OfferProgress,
+    Prunable,
     ReportImageTrouble,
+    ReportUnusedImages,
     SurveyImages,
 )
 
 log = logging.getLogger(__name__)
+
+R = TypeVar("R")
 
 CLEAN_S = 600.0
 CLEAN_CALM_S = 6 * 3600.0
@@ -48,15 +52,15 @@ CLEAN_CALM_S = 6 * 3600.0
 UNUSED_S = 7 * 86_400.0
 """An image is deleted when no revision has needed it for so long; at once when the disk is full."""
 ORDERS_MAX = 64
-LOOK_S = 20.0
-"""Between two looks at what the engine still has."""
+REFRESH_S = 20.0
+"""Between two questions about what the engine still has."""
 RESTART_S = 2.0
 START_S = 30.0
 """For the process to start on a busy machine."""
 ASK_S = 10.0
 KNOWN_S = 30.0
 """For the managers to learn of a new image."""
-KNOWN_LOOK_S = 0.1
+KNOWN_POLL_S = 0.1
 CODES = {
     "missing": ErrorCode.NOT_FOUND,
     "refused": ErrorCode.PRECONDITION,
@@ -110,10 +114,10 @@ class NodeImages:
             if self._node.credentials is not used:
                 used = self._node.credentials
                 await self._process.use(used, self._node.cluster_id)
-            await self._look()
-            await trio.sleep(LOOK_S)
+            await self._refresh()
+            await trio.sleep(REFRESH_S)
 
-    async def _look(self) -> None:
+    async def _refresh(self) -> None:
         found = await self._process.ask("held")
         if "error" in found:
             return  # the engine does not answer now, and its images come back with it
@@ -147,9 +151,8 @@ class NodeImages:
         if order.clean:
             await self._clean(unused_s=0.0)
         if order.ticket:
-            held = {id: digest for digest, (_, id) in self._held.items()}
-            await prune(self.move, self._managers, order, held, partial(self._clean, unused_s=0.0))
-        await self._look()
+            await self._prune_all(order)
+        await self._refresh()
 
     async def _bring_as_ordered(self, image: str) -> None:
         try:
@@ -161,7 +164,7 @@ class NodeImages:
         log.warning("image %s was ordered and does not come: %s", image, text)
         with suppress(SwarmError):
             report = ReportImageTrouble(image.partition("@")[2], text)
-            await self._managers.ask_leader("images", report, timeout_s=ASK_S)
+            await self._ask_leader(report)
 
     async def _clean_regularly(self) -> None:
         due_at = trio.current_time()
@@ -170,7 +173,7 @@ class NodeImages:
             if self._unused and (self._is_full or trio.current_time() >= due_at):
                 due_at = trio.current_time() + CLEAN_CALM_S
                 await self._clean(0.0 if self._is_full else UNUSED_S)
-                await self._look()
+                await self._refresh()
 
     async def _clean(self, unused_s: float) -> None:
         """Delete images that nothing has needed for so long, if the leader agrees. What people have named themselves stays.
@@ -181,7 +184,7 @@ class NodeImages:
         unused = sorted((at, digest) for digest, at in self._unused.items() if at <= before)
         survey = SurveyImages(tuple(self._unused), tuple(digest for _, digest in unused))
         try:
-            answer = await self._managers.ask_leader("images", survey, timeout_s=ASK_S)
+            answer = await self._ask_leader(survey)
         except SwarmError as error:
             log.info("no image is deleted, since no leader answers: %s", error.text)
             return
@@ -192,13 +195,40 @@ class NodeImages:
                 return
             log.info("image %s is deleted: nothing needs it", digest)
             await self._ask("forget", digest=digest)
-            await self._look()
+            await self._refresh()
+
+    async def _prune_all(self, order: ImageOrder) -> None:
+        """This node's part of `swarm image prune --all`: tell the leader which images nobody uses, whoever brought them, and
+        delete them if it says so."""
+        held = {id: digest for digest, (_, id) in self._held.items()}
+        found = (await self.move("unused")).get("images")
+        if found is None:
+            return  # the engine does not answer, and the leader says so
+        try:
+            references = tuple([reference for image in found for reference in _references(image, held)])
+            needed = {*await self._ask_leader(FindNeededImages(references))}
+            free = [image for image in found if needed.isdisjoint(_references(image, held))]
+            await self._ask_leader(ReportUnusedImages(order.ticket, tuple([_prunable(image, held) for image in free])))
+            if not order.clean_all:
+                return
+            await self._clean(unused_s=0.0)
+            for image in free:
+                if not await self._ask_leader(
+                    FindNeededImages(_references(image, held))
+                ):  # a service may need it by now
+                    log.info("image %s is deleted: no container uses it", next(iter(image["names"]), image["id"]))
+                    await self.move("remove", image=image)
+        except SwarmError as error:
+            log.info("no more images are deleted, since no leader answers: %s", error.text)
+
+    async def _ask_leader(self, request: Request[R]) -> R:
+        return await self._managers.ask_leader("images", request, timeout_s=ASK_S)
 
     async def move(self, do: str, **order: Any) -> dict[str, Any]:
         """The result of an order about a volume. Others can connect to this node then."""
         result = await self._ask(do, **order)
         if not self._port:
-            await self._look()
+            await self._refresh()
         return result
 
     async def _ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:
@@ -216,21 +246,22 @@ class NodeImages:
         """See `ClusterImages`."""
         if not self._port:
             return base
-        images = tuple([self._held[digest][0] for digest in sorted(self._held)])
+        images = tuple([image for _, (image, _) in sorted(self._held.items())])
         return evolve(base, images=images, images_port=self._port)
 
     async def bring(self, image: str) -> BroughtImage | None:
         """See `ClusterImages`."""
         name, _, digest = image.partition("@")
-        name, known = with_tag(name), self._held.get(digest)
-        if known is not None and known[0].name == name:
-            return BroughtImage(known[1], name)
+        name = with_tag(name)
+        known, id = self._held.get(digest, (None, ""))
+        if known is not None and known.name == name:
+            return BroughtImage(id, name)
         found = await self._holders(digest)
         if found is None or not (found.holders or found.is_yours):
             return None
         if not self._port:
             await self._start()
-            await self._look()
+            await self._refresh()
         addresses = [each.address for each in found.holders]
         me = join_address(found.host, self._port)
         result = await self._ask("bring", image=image, holders=addresses, me=me)
@@ -238,7 +269,7 @@ class NodeImages:
             if result["kind"] == "unreachable" and not found.holders:
                 return None  # it was deleted here, and the managers do not know that yet
             raise _failure(image, found, result)
-        await self._look()
+        await self._refresh()
         return BroughtImage(result["image"]["id"], name)
 
     async def is_held(self, image: str) -> bool:
@@ -252,7 +283,7 @@ class NodeImages:
     async def login(self, image: str) -> RegistryLogin | None:
         """See `ClusterImages`."""
         try:
-            found = await self._managers.ask_leader("images", GetRegistryLogin(host_of(image)), timeout_s=ASK_S)
+            found = await self._ask_leader(GetRegistryLogin(host_of(image)))
         except SwarmError as error:
             log.info("the managers give no login for the registry of %s: %s", image, error.text)
             return None
@@ -264,7 +295,7 @@ class NodeImages:
     async def _holders(self, digest: str) -> ImageHolders | None:
         """The nodes that have an image. None while no leader answers, or from an older one."""
         try:
-            return await self._managers.ask_leader("images", FindImage(digest), timeout_s=ASK_S)
+            return await self._ask_leader(FindImage(digest))
         except SwarmError as error:
             log.info("the managers do not say who has image %s: %s", digest, error.text)
             return None
@@ -286,13 +317,13 @@ class NodeImages:
     async def offer(self, image: str, say: Callable[[str], object]) -> OfferProgress:
         """Let other nodes get an image of the engine. Returns once the managers know. Raises `SwarmError`."""
         offered = _checked(await self._ask("offer", say, image=image))["image"]
-        await self._look()
+        await self._refresh()
         asked_until = trio.current_time() + KNOWN_S
         while trio.current_time() < asked_until:
-            found = await self._managers.ask_leader("images", FindImage(offered["digest"]), timeout_s=ASK_S)
+            found = await self._ask_leader(FindImage(offered["digest"]))
             if found.is_yours:
                 return OfferProgress("", offered["digest"], offered["size_bytes"])
-            await trio.sleep(KNOWN_LOOK_S)
+            await trio.sleep(KNOWN_POLL_S)
         raise SwarmError(ErrorCode.UNAVAILABLE, f"the managers do not know of image {image} yet; try again")
 
 
@@ -307,7 +338,7 @@ def _failure(image: str, found: ImageHolders, result: dict[str, Any]) -> Executo
     name = image_name(image)
     if result["kind"] == "unreachable":
         ready, silent = ([each.name for each in found.holders if each.is_ready is wanted] for wanted in (True, False))
-        port = split_address(found.holders[0].address)[1]
+        _, port = split_address(found.holders[0].address)
         return TemporaryError(why_unreachable(image, ready, silent, port, result.get("arrived", "")))
     if result["kind"] == "room":
         return TemporaryError(
@@ -316,3 +347,14 @@ def _failure(image: str, found: ImageHolders, result: dict[str, Any]) -> Executo
     if result["kind"] == "refused":
         return ExecutorError(f"image {name} came from another node, and the engine refuses it: {result['error']}")
     return TemporaryError(f"waiting for image {name}: {result['error']}")
+
+
+def _references(image: Mapping[str, Any], held: Mapping[str, str]) -> tuple[str, ...]:
+    """All that a service may call an unused image. `held` are the digests of those that nodes pass to each other, by id."""
+    own = [held[image["id"]]] if image["id"] in held else []
+    return (image["id"], *map(reference_of, image["names"]), *own)
+
+
+def _prunable(image: Mapping[str, Any], held: Mapping[str, str]) -> Prunable:
+    name, id = next(iter(image["names"]), "<none>").partition("@")[0], str(image["id"])
+    return Prunable("", name, held.get(id, id), int(image["size_bytes"]))

@@ -6,7 +6,6 @@ The process that moves images moves these bytes, too (`transfer/volume_data.py`)
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from typing import Any, TypeAlias
 
 import trio
@@ -76,74 +75,29 @@ class NodeVolumes:
 
     async def _run(self, task: AnyTask, scope: trio.CancelScope) -> None:
         with scope:
-            if isinstance(task, VolumeTask):
-                await (self._take(task) if task.source else self._give(task))
-            elif isinstance(task, UseCopyTask):
-                await self._use(task)
-            elif isinstance(task, SetAsideTask):
-                await self._set_aside(task)
-            elif task.source:
-                await self._keep(task)
+            if isinstance(task, VolumeTask | CopyTask) and not task.source:
+                await self._give(task)
             else:
-                await self._repeat("give-copy", volumes=task.volumes, ticket=task.ticket, target=task.target)
+                await self._carry_out(task)
 
-    async def _give(self, task: VolumeTask) -> None:
-        """Let the other node get it."""
-        await self._repeat("give-volume", volume=task.volume, ticket=task.ticket, step=task.step.value)
-
-    async def _repeat(self, do: str, **order: Any) -> None:
-        """Give the order again and again, since the process may have been started again."""
+    async def _give(self, task: VolumeTask | CopyTask) -> None:
+        """Let the other node get the data. The order is given again and again, since the process may have been started again."""
         while True:
-            await self._images.move(do, **order)
+            if isinstance(task, VolumeTask):
+                await self._images.move("give-volume", volume=task.volume, ticket=task.ticket, step=task.step.value)
+            else:
+                await self._images.move("give-copy", volumes=task.volumes, ticket=task.ticket, target=task.target)
             await trio.sleep(AGAIN_S_MAX)
-
-    async def _take(self, task: VolumeTask) -> None:
-        """Get a volume that moves here."""
-
-        def report(error: str, found: dict[str, Any]) -> ReportVolumeCopied:
-            return ReportVolumeCopied(task.volume, task.ticket, task.step, error)
-
-        order = {"volume": task.volume, "ticket": task.ticket, "step": task.step.value, "source": task.source}
-        await self._carry_out(f"volume {task.volume}", "take-volume", order, report)
 
     async def _end(self, task: ArrivalTask) -> None:
         """Delete what a move has left. If that fails, the next move here does it."""
         if error := (await self._images.move("end-move", volume=task.volume)).get("error"):
             log.warning("what the move of volume %s has left is not deleted: %s", task.volume, error)
 
-    async def _keep(self, task: CopyTask) -> None:
-        """Get a copy to keep."""
-
-        def report(error: str, found: dict[str, Any]) -> ReportCopyKept:
-            age_s = trio.current_time() - found.get("made_at", trio.current_time())
-            return ReportCopyKept(task.ticket, age_s, found.get("paused_s", 0.0), error)
-
-        order = {"volumes": task.volumes, "ticket": task.ticket, "base": task.base, "source": task.source}
-        await self._carry_out(f"copy of {', '.join(task.volumes)}", "take-copy", order, report)
-
-    async def _use(self, task: UseCopyTask) -> None:
-        """Have copies take the place of their volumes."""
-
-        def report(error: str, found: dict[str, Any]) -> ReportCopyUsed:
-            return ReportCopyUsed(task.moment, error, found.get("kind") == "gone")
-
-        order = {"volumes": task.volumes, "moment": task.moment, "date": task.date}
-        await self._carry_out(f"the use of the copy of {', '.join(task.volumes)}", "use-copy", order, report)
-
-    async def _set_aside(self, task: SetAsideTask) -> None:
-        """Keep what this node had of a volume when it was lost."""
-
-        def report(error: str, found: dict[str, Any]) -> ReportSetAside:
-            return ReportSetAside(task.volume, found.get("name", ""), error)
-
-        order = {"volume": task.volume, "name": task.name}
-        await self._carry_out(f"keeping volume {task.volume} as {task.name}", "set-aside", order, report)
-
-    async def _carry_out(
-        self, what: str, do: str, order: dict[str, Any], report: Callable[[str, dict[str, Any]], Request[None]]
-    ) -> None:
-        """Give the order until it has succeeded and the leader knows it."""
-        pause_s, told = AGAIN_S, ""
+    async def _carry_out(self, task: AnyTask) -> None:
+        """Give the task's order until it has succeeded and the leader knows it."""
+        what, do, order = _order_for(task)
+        pause_s, reported = AGAIN_S, ""
         found: dict[str, Any] = {"error": ""}
         while True:
             if "error" in found:
@@ -153,14 +107,47 @@ class NodeVolumes:
             if found.get("kind") == "used":
                 await trio.sleep(STILL_USED_S)
                 continue
-            if error != told or not error:
+            if error != reported or not error:
                 log.log(logging.WARNING if error else logging.INFO, "%s: %s", what, error or "done")
                 try:
-                    await self._managers.ask_leader("volume-moves", report(error, found), timeout_s=ASK_S)
-                    told = error
+                    await self._managers.ask_leader("volume-moves", _report_of(task, error, found), timeout_s=ASK_S)
+                    reported = error
                     if not error:
                         return
                 except SwarmError as unheard:
                     log.info("no leader learns of %s: %s", what, unheard.text)
             await trio.sleep(pause_s)
             pause_s = min(2 * pause_s, AGAIN_S_MAX)
+
+
+def _order_for(task: AnyTask) -> tuple[str, str, dict[str, Any]]:
+    """A task that changes this node's volumes: in words, and as the name and the values of an order for the process."""
+    order: dict[str, Any]
+    match task:
+        case VolumeTask():
+            order = {"volume": task.volume, "ticket": task.ticket, "step": task.step.value, "source": task.source}
+            return f"volume {task.volume}", "take-volume", order
+        case CopyTask():
+            order = {"volumes": task.volumes, "ticket": task.ticket, "base": task.base, "source": task.source}
+            return f"copy of {', '.join(task.volumes)}", "take-copy", order
+        case UseCopyTask():
+            order = {"volumes": task.volumes, "moment": task.moment, "date": task.date}
+            return f"the use of the copy of {', '.join(task.volumes)}", "use-copy", order
+        case SetAsideTask():
+            order = {"volume": task.volume, "name": task.name}
+            return f"keeping volume {task.volume} as {task.name}", "set-aside", order
+
+
+def _report_of(task: AnyTask, error: str, found: dict[str, Any]) -> Request[None]:
+    """What the leader learns of that order's result."""
+    match task:
+        case VolumeTask():
+            return ReportVolumeCopied(task.volume, task.ticket, task.step, error)
+        case CopyTask():
+            return ReportCopyKept(
+                task.ticket, trio.current_time() - found["made_at"], found.get("paused_s", 0.0), error
+            )
+        case UseCopyTask():
+            return ReportCopyUsed(task.moment, error, found.get("kind") == "gone")
+        case SetAsideTask():
+            return ReportSetAside(task.volume, found.get("name", ""), error)

@@ -17,7 +17,8 @@ from swarm.actors.images.transfer import copy_data as module
 from swarm.actors.images.transfer.client import PAUSED, TransferProcess
 from swarm.actors.images.transfer.copy_data import MomentCopies
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine
-from swarm.actors.images.transfer.volume_data import Dial, carried_out
+from swarm.actors.images.transfer.peers import Dial
+from swarm.actors.images.transfer.volume_data import carried_out
 from swarm.http.server import Server
 from swarm.ports.storage.kept_copies import note_paused
 

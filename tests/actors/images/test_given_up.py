@@ -49,7 +49,7 @@ class Work:
 async def test_it_ends_and_the_next_one_waits_for_that(first: str, second: str, tmp_path: Path) -> None:
     """Else it goes on writing old blocks, and at its end deletes the files that the next one has brought."""
     work, daemon, nothing = Work(), TransferProcess("", tmp_path), cast("Any", None)
-    workers = cast("Any", SimpleNamespace(take=work, use=work, give=work))
+    workers = cast("Any", SimpleNamespace(take=work, use=work, give=work, end=work, set_aside=work))
     orders = process.Orders(nothing, nothing, 0, workers, workers, workers)
     ours, theirs = (trio.SocketStream(trio.socket.from_stdlib_socket(one)) for one in socket.socketpair())
     daemon._link, found = ours, list[dict[str, Any]]()

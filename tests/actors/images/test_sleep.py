@@ -113,7 +113,7 @@ async def test_the_port_of_the_process_before_is_waited_for(port: int, is_kept: 
         if not is_kept:
             for other in others:
                 other.socket.close()
-        mock_clock.jump(client.FREE_S if is_kept else client.FREE_LOOK_S)
+        mock_clock.jump(client.FREE_S if is_kept else client.FREE_POLL_S)
     assert (found[0].socket.getsockname()[1] == port) is not is_kept
     for listener in (*found, *others):
         listener.socket.close()

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.actors.images.transfer.engine import LocalEngine
-from swarm.actors.images.transfer.unused import UnusedImage, remove, unused_images
+from swarm.actors.images.transfer.engine import LocalEngine, UnusedImage
 
 PLACE = "127.0.0.1:5000"
 
@@ -35,9 +34,9 @@ class Engine(LocalEngine):
 
 async def test_what_no_container_uses_can_go_but_not_what_is_just_pushed() -> None:
     engine = Engine()
-    assert await unused_images(engine, PLACE) == [
+    assert await engine.unused_images(PLACE) == [
         UnusedImage("old", (), 2), UnusedImage("new", ("web:1", "web@sha256:1"), 3), UnusedImage("bare", (), 4)
     ]  # fmt: skip
-    assert await remove(engine, {"id": "old", "names": []})
-    assert not await remove(engine, {"id": "new", "names": ["web:1", "web@sha256:1"]})
+    assert await engine.remove_unused({"id": "old", "names": []})
+    assert not await engine.remove_unused({"id": "new", "names": ["web:1", "web@sha256:1"]})
     assert engine.removed == ["old", "web:1", "web@sha256:1", "new"]

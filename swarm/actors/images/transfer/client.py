@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import trio
+from attrs import define, field
 
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine
 from swarm.actors.images.transfer.record import KEPT_PATTERN
@@ -37,7 +38,7 @@ RECORD = "images.json"
 """The file that lists the images, in the folder."""
 FREE_S = 3.0
 """For the process of the daemon before to let the port go."""
-FREE_LOOK_S = 0.1
+FREE_POLL_S = 0.1
 WAKE_S = 30.0
 """For the process to start on a busy machine."""
 PAUSED = "paused.json"
@@ -53,18 +54,28 @@ END_WITH_CALLER = ("take-volume", "take-copy")
 ENDED = {"error": "the process that moves images has ended; its log has the reason", "kind": "later"}
 
 
+@define(eq=False)
+class _Order:
+    """An order whose result has not come."""
+
+    say: Callable[[str], object]
+    result: dict[str, Any] = ENDED
+    done: trio.Event = field(factory=trio.Event)
+
+
 class TransferProcess:
     """Runs the process while `run` does. Orders may come from any task."""
 
     def __init__(self, engine_socket: str, folder: Path, port: int = PORT) -> None:
-        self._arguments = (engine_socket, str(folder))
+        self._engine_socket = engine_socket
+        self._folder = folder
         self._port = port
         self._engine = LocalEngine(engine_socket)
         self._link: trio.SocketStream | None = None
         self._sending = trio.Lock()
         self._number = 0
-        self._waiting: dict[int, tuple[Callable[[str], object], list[dict[str, Any]], trio.Event]] = {}
-        """By an order's number: takes its texts, then its result, and the event that there is one."""
+        self._waiting: dict[int, _Order] = {}
+        """By number."""
         self._credentials: dict[str, str] = {}
         self._needed: trio.Event | None = None
         """Set to wake the process. None from then on when it takes orders, and before its first start."""
@@ -79,7 +90,7 @@ class TransferProcess:
 
     def has_images(self) -> bool:
         """See `ImageMover`."""
-        return any(disk.is_file(f"{self._arguments[1]}/{name}") for name in (RECORD, PAUSED))
+        return any(disk.is_file(f"{self._folder}/{name}") for name in (RECORD, PAUSED))
 
     async def run(self, credentials: Credentials, cluster_id: str, started: trio.Event) -> None:
         """Start the process and read its answers. Returns when it has ended, but not to sleep, and ends it when cancelled."""
@@ -98,7 +109,7 @@ class TransferProcess:
         """Run the process once. Returns whether it has ended to sleep."""
         ours, theirs = socket.socketpair()
         with theirs:
-            command = (sys.executable, "-m", PROGRAM, *self._arguments)
+            command = (sys.executable, "-m", PROGRAM, self._engine_socket, str(self._folder))
             pid = processes.spawn(Spawn(command, os.environ, {2: 2, DESCRIPTOR: theirs.fileno()}))
         socket.send_fds(ours, [b"\n"], [listener.socket.fileno() for listener in listeners])
         async with trio.SocketStream(trio.socket.from_stdlib_socket(ours)) as link:
@@ -115,9 +126,8 @@ class TransferProcess:
                 return await self._read(link)
             finally:
                 self._link, self._awake = None, trio.Event()
-                for _, result, done in self._waiting.values():
-                    result.append(ENDED)
-                    done.set()
+                for order in self._waiting.values():
+                    order.done.set()
                 self._waiting.clear()
 
     async def _sleep(self, listeners: Sequence[trio.SocketListener]) -> None:
@@ -143,18 +153,15 @@ class TransferProcess:
                 *lines, rest = (rest + data).split(b"\n")
                 for line in lines:
                     answer = json.loads(line)
-                    if "idle" in answer:
-                        if not self._waiting:
-                            self._needed = trio.Event()
-                            return True
-                        continue
-                    say, result, done = self._waiting[answer["id"]]
                     if "text" in answer:
-                        say(answer["text"])
-                    else:
-                        result.append(answer["result"])
-                        done.set()
-                        del self._waiting[answer["id"]]
+                        self._waiting[answer["id"]].say(answer["text"])
+                    elif "result" in answer:
+                        order = self._waiting.pop(answer["id"])
+                        order.result = answer["result"]
+                        order.done.set()
+                    elif "idle" in answer and not self._waiting:
+                        self._needed = trio.Event()
+                        return True
         return False
 
     async def use(self, credentials: Credentials, cluster_id: str) -> None:
@@ -171,21 +178,21 @@ class TransferProcess:
                 return self._held
             await self._wake()
         self._number += 1
-        number, result, done = self._number, list[dict[str, Any]](), trio.Event()
-        self._waiting[number] = say, result, done
+        number = self._number
+        sent = self._waiting[number] = _Order(say)
         try:
             if not await self._send({"id": number, "do": do, **order}):
                 self._waiting.pop(number, None)
                 return ENDED
-            await done.wait()
+            await sent.done.wait()
         finally:
             if number in self._waiting:
-                self._waiting[number] = (lambda text: None), result, done  # its answer may still come
+                sent.say = lambda text: None  # its answer may still come
                 if do in END_WITH_CALLER:
                     await to_the_end(partial(self._send, {"do": "give-up", "order": number}))
         if do == "held":
-            self._held = result[0]
-        return result[0]
+            self._held = sent.result
+        return sent.result
 
     async def _wake(self) -> None:
         if self._needed is not None:
@@ -222,7 +229,7 @@ async def listen(port: int) -> list[trio.SocketListener]:
             try:
                 return await trio.open_tcp_listeners(port)
             except OSError:
-                await trio.sleep(FREE_LOOK_S)
+                await trio.sleep(FREE_POLL_S)
     return await trio.open_tcp_listeners(0, host="0.0.0.0")
 
 

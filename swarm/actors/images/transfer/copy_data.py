@@ -23,8 +23,9 @@ import trio
 from attrs import define, field
 
 from swarm.actors.images.transfer.client import PAUSED
-from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine
-from swarm.actors.images.transfer.volume_data import Dial, asked, message_of, place_of, receive, source_of
+from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine, message_of
+from swarm.actors.images.transfer.peers import Dial
+from swarm.actors.images.transfer.volume_data import REFUSED, asked, place_of, receive, source_of
 from swarm.http.client import read
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.ports import threads
@@ -38,8 +39,8 @@ from swarm.wire.addresses import split_address
 log = logging.getLogger("swarm.volumes")
 
 PREFIX = "/copies/"
-LOOK_S = 5.0
-"""Between two looks whether a pause has still to end."""
+CHECK_S = 5.0
+"""Between two checks whether a pause has still to end."""
 PAUSE_S_MAX = 10.0
 """A copy that would stop the containers for longer is given up."""
 SHORT_S = 1.0
@@ -64,6 +65,7 @@ class MomentCopies:
         self._engine = engine
         self._dial = dial
         self._folder = folder
+        self._record = folder / PAUSED
         self._given: dict[str, Given] = {}
         """By ticket. One for each target, which the next ticket replaces."""
         self._obstacles: dict[str, tuple[str, str]] = {}
@@ -184,26 +186,23 @@ class MomentCopies:
         kept_copies.note_paused(self._record, left)
         return gone_on
 
-    @property
-    def _record(self) -> Path:
-        return self._folder / PAUSED
-
     async def run(self) -> None:
         """Let containers go on that a killed process has paused, or for which the engine did not answer."""
         while True:
             async with self._pausing:
                 if left := kept_copies.paused(self._record):
                     await self._go_on(left)
-            await trio.sleep(LOOK_S)
+            await trio.sleep(CHECK_S)
 
     # --- taking ----------------------------------------------------------------------------------------------------
     async def take(self, order: Mapping[str, Any]) -> dict[str, Any]:
         """Make a copy, beside the one that `base` names. Returns its age, and for how long containers were paused."""
         names, ticket = sorted(order["volumes"]), order["ticket"]
-        whole = self._whole.get(names[0])
-        if whole is not None and whole[0] == ticket and await self._has_copies(names, ticket):
-            return {"age_s": trio.current_time() - whole[1], "paused_s": whole[2]}
-        host, origins = split_address(order["source"])[0], (await self._ask(order, origins=1))["origins"]
+        whole, held_at, paused_s = self._whole.get(names[0], (None, 0.0, 0.0))
+        if whole == ticket and await self._has_copies(names, ticket):
+            return {"age_s": trio.current_time() - held_at, "paused_s": paused_s}
+        host, _ = split_address(order["source"])
+        origins = (await self._ask(order, origins=1))["origins"]
         places = {name: await place_of(self._engine, name) for name in names}
         for name, place in places.items():
             if await threads.run_sync(kept_copies.is_of_another, place, host, origins[name]):
@@ -245,14 +244,14 @@ class MomentCopies:
     async def _pass(self, order: Mapping[str, Any], receiver: Receiver, **query: object) -> None:
         async with asked(self._dial, order["source"], _target(order, query)) as (answer, patience):
             if answer.status != 200:
-                raise CopyBroken(message_of(await read(answer)))
+                raise CopyBroken(message_of(await read(answer), REFUSED))
             await receive(answer, receiver, patience, self._busy)
 
     async def _ask(self, order: Mapping[str, Any], **query: object) -> dict[str, Any]:
         async with asked(self._dial, order["source"], _target(order, query)) as (answer, _):
             body = await read(answer)
             if answer.status != 200:
-                raise CopyBroken(message_of(body))
+                raise CopyBroken(message_of(body, REFUSED))
             found: dict[str, Any] = json.loads(body)
             return found
 

@@ -14,6 +14,7 @@ from attrs import frozen
 
 from swarm.http.client import BadAnswer, fetch, read
 from swarm.http.values import Headers
+from swarm.model.image import KEPT_HOST
 
 CALL_S = 30.0
 """For calls that change a name or read a description."""
@@ -50,6 +51,16 @@ class Login:
         return login_header({"username": "swarm", "password": self.password, "serveraddress": self.place})
 
 
+@frozen
+class UnusedImage:
+    """An image as its engine describes it."""
+
+    id: str
+    names: tuple[str, ...]
+    """With a tag, or with a digest. Those that swarm gave are left out."""
+    size_bytes: int
+
+
 def login_header(login: dict[str, str]) -> tuple[str, str]:
     """A login as the engine takes it."""
     return "X-Registry-Auth", base64.urlsafe_b64encode(json.dumps(login).encode()).decode()
@@ -81,6 +92,19 @@ class LocalEngine:
     async def used_images(self) -> set[str]:
         """The ids of those that containers were made of, running or not."""
         return {str(one["ImageID"]) for one in json.loads(await self._call("GET", "/containers/json?all=1"))}
+
+    async def unused_images(self, place: str) -> list[UnusedImage]:
+        """All that no container was made of, whoever brought them: what `docker image prune --all` takes. One with a name at
+        `place` is just being pushed there."""
+        used, found = await self.used_images(), []
+        for image in await self.images():
+            names = [
+                name for key in ("RepoTags", "RepoDigests") for name in image.get(key) or () if "<none>" not in name
+            ]
+            if str(image["Id"]) not in used and not any(name.startswith(f"{place}/") for name in names):
+                own = tuple([name for name in names if not name.startswith(f"{KEPT_HOST}/")])
+                found.append(UnusedImage(str(image["Id"]), own, int(image.get("Size") or 0)))
+        return found
 
     async def tag(self, image: str, repository: str, tag: str) -> None:
         """Give an image another name."""
@@ -131,11 +155,16 @@ class LocalEngine:
         """Take a name away, with the layers that no other image needs. False if a container needs the image."""
         try:
             await self._call("DELETE", f"/images/{quote(name)}", missing_ok=True)
-        except EngineError as error:
-            if isinstance(error, NoEngine):
-                raise
+        except NoEngine:
+            raise
+        except EngineError:
             return False
         return True
+
+    async def remove_unused(self, image: dict[str, Any]) -> bool:
+        """Take all names of an `UnusedImage` away, and so the image. False if a container needs it by now."""
+        removed = [await self.remove(name) for name in (*image["names"], image["id"])]
+        return all(removed)
 
     def push(self, repository: str, tag: str, login: Login) -> AsyncGenerator[dict[str, Any], None]:
         """Push, and produce the engine's messages. Raises `EngineError`."""
@@ -150,7 +179,7 @@ class LocalEngine:
             with _heard():
                 answer = await fetch(await trio.open_unix_socket(self._path), "POST", target, (login.header,))
             if answer.status != 200:
-                raise EngineError(_message(await read(answer)))
+                raise EngineError(message_of(await read(answer)))
             assert not isinstance(answer.body, bytes), "an answer from a socket is read in parts"
             rest = b""
             async with aclosing(answer.body) as parts:
@@ -176,7 +205,7 @@ class LocalEngine:
             if answer.status == 404 and missing_ok:
                 return b""
             if answer.status >= 300:
-                raise EngineError(_message(text))
+                raise EngineError(message_of(text))
             return text
         raise NoEngine(f"the engine did not answer within {CALL_S:g} s")
 
@@ -206,8 +235,9 @@ def _place(name: str, answer: bytes) -> str:
     return str(volume["Mountpoint"])
 
 
-def _message(text: bytes) -> str:
+def message_of(answer: bytes, otherwise: str = "") -> str:
+    """The reason in a refusal of an engine or a node. Without one, `otherwise`, or else the whole answer."""
     try:
-        return str(json.loads(text)["message"])
+        return str(json.loads(answer)["message"])
     except (ValueError, KeyError, TypeError):
-        return text.decode("utf-8", "replace").strip()
+        return otherwise or answer.decode("utf-8", "replace").strip()

@@ -22,6 +22,7 @@ from urllib.parse import urlencode
 import trio
 from attrs import frozen
 
+from swarm.actors.images.transfer.engine import message_of
 from swarm.http.client import BadAnswer, fetch, read
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, header, json_response
 from swarm.ports.entropy import Entropy
@@ -211,7 +212,7 @@ class Peers:
                     raise Remade(str(json.loads(text)))
                 if answer.status == 303:
                     return [str(each) for each in json.loads(text)]
-                raise BlobBroken(_message(text))
+                raise BlobBroken(message_of(text, "it refused"))
             assert not isinstance(answer.body, bytes), "an answer from the network is read in parts"
             async with aclosing(answer.body) as parts:
                 blob.begin(int(header(answer.headers, "size")), int(header(answer.headers, "depth")) + 1)
@@ -221,10 +222,3 @@ class Peers:
                     patience.deadline = trio.current_time() + SILENCE_S
         blob.end()
         return []
-
-
-def _message(answer: bytes) -> str:
-    try:
-        return str(json.loads(answer)["message"])
-    except (ValueError, KeyError, TypeError):
-        return "it refused"

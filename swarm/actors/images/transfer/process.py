@@ -15,6 +15,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -52,7 +53,7 @@ HANDSHAKE_S = 10.0
 PEER_LIMITS = Limits(connections=1_000, idle_s=30.0)
 KEEP_S = 600.0
 """Layers on their way are deleted so long after their last reader."""
-LOOK_S = 30.0
+CHECK_S = 30.0
 IDLE_S = 60.0
 """Without an order for so long, and without layers on their way, it may end."""
 SOCKETS_MAX = 8
@@ -70,7 +71,6 @@ class Door:
     """Connects this node with others of its cluster."""
 
     def __init__(self) -> None:
-        self._credentials: Credentials | None = None
         self._cluster = ""
         self._server: ssl.SSLContext
         self._client: ssl.SSLContext
@@ -79,7 +79,7 @@ class Door:
     def use(self, order: Mapping[str, Any]) -> None:
         """Use this certificate from now on."""
         found = Credentials(*(order[name].encode() for name in ("certificate", "key", "roots")))
-        self._credentials, self._cluster = found, order["cluster"]
+        self._cluster = order["cluster"]
         self._server, self._client = server_context(found), client_context(found, anonymous=False)
         self._open.set()
 
@@ -159,18 +159,24 @@ class Orders:
     def __init__(
         self,
         transfer: Transfer,
-        door: Door,
+        engine: LocalEngine,
         port: int,
         volumes: VolumeCopies,
         copies: MomentCopies,
         recovery: Recovery,
     ) -> None:
         self._transfer = transfer
-        self._volumes = volumes
-        self._copies = copies
-        self._recovery = recovery
+        self._reading = {"give-volume": volumes.give, "give-copy": copies.give}
+        self._writing = {
+            "take-volume": volumes.take,
+            "end-move": volumes.end,
+            "take-copy": copies.take,
+            "use-copy": recovery.use,
+            "set-aside": recovery.set_aside,
+        }
+        """The orders about volumes. Those that write take turns."""
         self._turns = Turns()
-        self._door = door
+        self._engine = engine
         self._port = port
         self._under_way = 0
         self._worked_at = trio.current_time()
@@ -182,28 +188,10 @@ class Orders:
 
     async def run(self, order: Mapping[str, Any], say: Callable[[str], None]) -> dict[str, Any]:
         """The result of an order. An error has a `kind` by which the daemon knows what helps."""
-        work: dict[str, Callable[[], Awaitable[dict[str, Any]]]] = {
-            "offer": lambda: self._offer(order["image"], say),
-            "bring": lambda: self._bring(order, say),
-            "origin": lambda: self._origin(order["image"]),
-            "resolve": lambda: self._resolve(order),
-            "held": self._held,
-            "needed": lambda: self._needed(order["digests"]),
-            "forget": lambda: self._forget(order["digest"]),
-            "unused": self._unused,
-            "remove": lambda: self._remove(order["image"]),
-            "give-volume": lambda: carried_out(self._volumes.give, order),
-            "take-volume": lambda: self._turns.carried_out(self._volumes.take, order),
-            "end-move": lambda: self._turns.carried_out(self._volumes.end, order),
-            "give-copy": lambda: carried_out(self._copies.give, order),
-            "take-copy": lambda: self._turns.carried_out(self._copies.take, order),
-            "use-copy": lambda: self._turns.carried_out(self._recovery.use, order),
-            "set-aside": lambda: self._turns.carried_out(self._recovery.set_aside, order),
-        }
         is_work = order["do"] != "held"
         self._under_way += is_work
         try:
-            return await work[order["do"]]()
+            return await self._carry_out(order, say)
         except NotHere as error:
             return {"error": str(error), "kind": "missing"}
         except NoRoom as error:
@@ -219,54 +207,50 @@ class Orders:
             if is_work:
                 self._worked_at = trio.current_time()
 
-    async def _offer(self, image: str, say: Callable[[str], None]) -> dict[str, Any]:
-        return {"image": _plain(await self._transfer.offer(image, say))}
-
-    async def _bring(self, order: Mapping[str, Any], say: Callable[[str], None]) -> dict[str, Any]:
-        return {"image": _plain(await self._transfer.bring(order["image"], order["holders"], order["me"], say))}
-
-    async def _origin(self, image: str) -> dict[str, Any]:
-        is_built, digests, known = await self._transfer.origin(image)
-        return {"is_built": is_built, "digests": digests, "offered": known.digest if known else ""}
-
-    async def _resolve(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        login = {"username": order["username"], "password": order["password"]}
-        return {"digest": await self._transfer.resolve(order["image"], login)}
-
-    async def _held(self) -> dict[str, Any]:
-        images = [_plain(one) for one in await self._transfer.held()]
-        folder = await self._transfer.disk()
-        return {"images": images, "port": self._port, "folder": folder, "is_full": is_full(folder)}
-
-    async def _needed(self, digests: Sequence[str]) -> dict[str, Any]:
-        self._transfer.used(digests)
-        return {}
-
-    async def _unused(self) -> dict[str, Any]:
-        return {"images": [asdict(one) for one in await self._transfer.unused()]}
-
-    async def _remove(self, image: dict[str, Any]) -> dict[str, Any]:
-        return {"gone": await self._transfer.remove(image)}
-
-    async def _forget(self, digest: str) -> dict[str, Any]:
-        return {"gone": await self._transfer.forget(digest)}
+    async def _carry_out(self, order: Mapping[str, Any], say: Callable[[str], None]) -> dict[str, Any]:
+        transfer = self._transfer
+        match order["do"]:
+            case "offer":
+                return {"image": _plain(await transfer.offer(order["image"], say))}
+            case "bring":
+                return {"image": _plain(await transfer.bring(order["image"], order["holders"], order["me"], say))}
+            case "origin":
+                is_built, digests, known = await transfer.origin(order["image"])
+                return {"is_built": is_built, "digests": digests, "offered": known.digest if known else ""}
+            case "resolve":
+                login = {"username": order["username"], "password": order["password"]}
+                return {"digest": await self._engine.digest_in_registry(order["image"], login)}
+            case "held":
+                images, folder = [_plain(one) for one in await transfer.held()], await transfer.disk()
+                return {"images": images, "port": self._port, "folder": folder, "is_full": is_full(folder)}
+            case "needed":
+                transfer.used(order["digests"])
+                return {}
+            case "forget":
+                return {"gone": await transfer.forget(order["digest"])}
+            case "unused":
+                return {"images": [asdict(one) for one in await transfer.unused()]}
+            case "remove":
+                return {"gone": await self._engine.remove_unused(order["image"])}
+            case do if do in self._reading:
+                return await carried_out(self._reading[do], order)
+            case do:
+                return await self._turns.carried_out(self._writing[do], order)
 
 
 def _plain(image: KnownImage) -> dict[str, Any]:
     return {name: value for name, value in asdict(image).items() if name not in ("layers", "manifests", "made")}
 
 
-async def _told(
+async def _with_progress(
     orders: Orders, order: Mapping[str, Any], send: Callable[[dict[str, Any]], Awaitable[None]]
 ) -> dict[str, Any]:
     """The result of an order. Its progress is sent meanwhile."""
     texts, said = trio.open_memory_channel[str](1)
 
     def say(text: str) -> None:
-        try:
+        with suppress(trio.WouldBlock):  # only the newest matters, and another one follows
             texts.send_nowait(text)
-        except trio.WouldBlock:
-            pass  # only the newest matters, and another one follows
 
     async def tell() -> None:
         async for text in said:
@@ -291,14 +275,14 @@ async def _follow(
 
     async def watch() -> None:
         while True:
-            await trio.sleep(LOOK_S)
+            await trio.sleep(CHECK_S)
             if orders.is_idle and not has_work():
                 await send({"idle": True})
 
     async def run(order: Mapping[str, Any]) -> None:
         result = {"error": "nobody waits for it any more", "kind": "later"}
         with scopes[order["id"]]:
-            result = await _told(orders, order, send)
+            result = await _with_progress(orders, order, send)
         del scopes[order["id"]]
         await send({"id": order["id"], "result": result})
 
@@ -323,14 +307,14 @@ async def _follow(
 
 async def _clean(blobs: Blobs) -> None:
     while True:
-        await trio.sleep(LOOK_S)
+        await trio.sleep(CHECK_S)
         blobs.drop_unused(0 if is_full(str(blobs.folder)) else KEEP_S)
 
 
 async def main(engine_socket: str, folder: Path) -> None:
     """Run until the daemon ends."""
     disk.make_directory(str(folder))
-    clock, entropy, door = SystemClock(), SystemEntropy(), Door()
+    clock, entropy, door, engine = SystemClock(), SystemEntropy(), Door(), LocalEngine(engine_socket)
     with socket.socket(fileno=DESCRIPTOR) as link:
         _, descriptors, _, _ = socket.recv_fds(link, 1, SOCKETS_MAX)
         daemon = trio.SocketStream(trio.socket.from_stdlib_socket(link.dup()))
@@ -341,17 +325,17 @@ async def main(engine_socket: str, folder: Path) -> None:
     listener, login = await _open_registry(folder / "registry.json")
     record, blobs = Record(folder / RECORD), Blobs(folder / "layers")
     async with daemon, trio.open_nursery() as nursery:
-        transfer = Transfer(LocalEngine(engine_socket), blobs, record, login, clock, entropy, nursery)
+        transfer = Transfer(engine, blobs, record, login, clock, entropy, nursery)
         transfer.peers = Peers(blobs, door.dial, entropy, transfer.make_again)
         registry = Registry(blobs, login, entropy, transfer.get, transfer.pushed_before, transfer.pushed)
         nursery.start_soon(Server(registry.answer, LIMITS).serve, listener)
-        volumes = VolumeCopies(LocalEngine(engine_socket), door.dial)
-        copies = MomentCopies(LocalEngine(engine_socket), door.dial, folder)
-        recovery = Recovery(LocalEngine(engine_socket))
+        volumes = VolumeCopies(engine, door.dial)
+        copies = MomentCopies(engine, door.dial, folder)
+        recovery = Recovery(engine)
         nursery.start_soon(copies.run)
         nursery.start_soon(_serve_peers, door, transfer.peers, volumes, copies, outward)
         nursery.start_soon(_clean, blobs)
-        orders = Orders(transfer, door, port, volumes, copies, recovery)
+        orders = Orders(transfer, engine, port, volumes, copies, recovery)
         workers = (transfer, volumes, copies)
         await _follow(daemon, door, orders, nursery, lambda: any(one.has_work for one in workers))
 

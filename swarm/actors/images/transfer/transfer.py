@@ -8,17 +8,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
 
 import trio
 from attrs import evolve
 
-from swarm.actors.images.transfer.engine import EngineError, LocalEngine, Login
+from swarm.actors.images.transfer.engine import EngineError, LocalEngine, Login, UnusedImage
 from swarm.actors.images.transfer.peers import BEGIN_S, Peers, Remade, Wanted
 from swarm.actors.images.transfer.record import KEPT_PATTERN, KnownImage, Record
-from swarm.actors.images.transfer.unused import UnusedImage, remove, unused_images
 from swarm.model.image import with_tag
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
@@ -246,10 +245,8 @@ class Transfer:
         found = {str(each["digest"]): int(each["size"]) for each in _parts(manifest)}
         self._wanted.update(dict.fromkeys(found, wanted))
         for each in manifest.get("manifests") or ():
-            try:
+            with suppress(BlobBroken):  # of another platform, which the sender does not have either
                 found.update(await self._prepare(str(each["digest"]), wanted))
-            except BlobBroken:
-                pass  # of another platform, which the sender does not have either
         return found
 
     async def get(self, digest: str) -> Blob | None:
@@ -288,7 +285,7 @@ class Transfer:
         """Whether layers are here, or on their way."""
         return self._pushing.locked() or not self._blobs.is_empty
 
-    # --- looking ---------------------------------------------------------------------------------------------------
+    # --- keeping ---------------------------------------------------------------------------------------------------
     async def held(self) -> list[KnownImage]:
         """The images that the engine still has. Raises `EngineError`."""
         if self.record.images:
@@ -318,16 +315,8 @@ class Transfer:
         self.record.put_all([evolve(one, used_at=now) for one in map(self.record.find, digests) if one is not None])
 
     async def unused(self) -> list[UnusedImage]:
-        """See `unused_images`."""
-        return await unused_images(self._engine, self._login.place)
-
-    async def remove(self, image: dict[str, Any]) -> bool:
-        """Delete one of them."""
-        return await remove(self._engine, image)
-
-    async def resolve(self, image: str, login: dict[str, str]) -> str:
-        """The digest of an image in its registry. Raises `EngineError`."""
-        return await self._engine.digest_in_registry(image, login)
+        """See `LocalEngine.unused_images`."""
+        return await self._engine.unused_images(self._login.place)
 
     async def disk(self) -> str:
         """The folder in which the engine keeps its images."""
@@ -357,5 +346,5 @@ def _tell(message: dict[str, Any], parts: dict[str, tuple[int, int]], say: Say, 
     detail = message.get("progressDetail") or {}
     if message.get("status") in ("Pushing", "Downloading") and detail.get("total"):
         parts[str(message.get("id"))] = int(detail.get("current") or 0), int(detail["total"])
-        done, total = (sum(each[which] for each in parts.values()) for which in (0, 1))
+        done, total = sum(done for done, _ in parts.values()), sum(total for _, total in parts.values())
         say(f"{verb}: {megabytes(min(done, total))} of {megabytes(total)}")

@@ -11,21 +11,21 @@ A target's volume changes only when the last pass is whole: see `ports/storage/a
 
 from __future__ import annotations
 
-import json
 import logging
 import math
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import quote, unquote, urlencode
 
 import trio
 from attrs import frozen
 
-from swarm.actors.images.transfer.engine import EngineError, LocalEngine
-from swarm.http.client import BadAnswer, fetch, read
+from swarm.actors.images.transfer.engine import EngineError, LocalEngine, message_of
+from swarm.actors.images.transfer.peers import ENDED, Dial
+from swarm.http.client import fetch, read
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, header
 from swarm.model.states import MoveStep
 from swarm.ports import threads
@@ -34,9 +34,8 @@ from swarm.ports.storage.tree_copy import CopyBroken, Receiver, Sender
 
 log = logging.getLogger("swarm.volumes")
 
-Dial: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
-"""Connects to the node at host:port, which has proved that it is one of this cluster."""
 PREFIX = "/volumes/"
+REFUSED = "the other node refused"
 CONNECT_S = 5.0
 PASSES_MAX = 8
 SHORT_S = 1.0
@@ -144,7 +143,7 @@ class VolumeCopies:
         target = f"{PREFIX}{quote(name, safe='')}?{urlencode({'ticket': order['ticket'], 'have': have, 'last': int(is_last)})}"
         async with asked(self._dial, order["source"], target) as (answer, patience):
             if answer.status != 200:
-                text = message_of(await read(answer))
+                text = message_of(await read(answer), REFUSED)
                 return {"error": text, "kind": "used" if answer.status == 409 else "later"}
             place = await place_of(self._engine, name)
             if header(answer.headers, "place") == disk.identity(str(place)):
@@ -214,7 +213,7 @@ async def asked(dial: Dial, source: str, target: str) -> AsyncIterator[tuple[Res
             stream = await dial(source)
         with trio.fail_after(SILENCE_S) as patience:
             yield await fetch(stream, "GET", target), patience
-    except (OSError, BadAnswer, trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
+    except ENDED as error:
         raise CopyBroken(f"the connection to {source} broke off: {error or type(error).__name__}") from None
     finally:
         if stream is not None:
@@ -266,10 +265,3 @@ class Turns:
             for name in sorted(order.get("volumes") or [order["volume"]]):
                 await stack.enter_async_context(self._locks[name])
             return await carried_out(work, order)
-
-
-def message_of(answer: bytes) -> str:
-    try:
-        return str(json.loads(answer)["message"])
-    except (ValueError, KeyError, TypeError):
-        return "the other node refused"
