@@ -187,7 +187,6 @@ def fulfil(node: Node, wish: NodeWish, now: Instant) -> Node:
 
 
 def tell(waiters: Iterable[Waiter], error: SwarmError | None) -> None:
-    """Call all waiters."""
     for waiter in waiters:
         waiter(error)
 

@@ -23,10 +23,9 @@ from swarm.actors.dispatcher.presence import TICK_S, Presence
 from swarm.actors.dispatcher.proposer import Proposed, Proposer, take_out
 from swarm.actors.dispatcher.secret_drivers import Dial, content_from, question
 from swarm.actors.dispatcher.sessions import Session, Sessions
-from swarm.actors.dispatcher.vitals import Vitals
 from swarm.actors.meters import Meters
 from swarm.actors.set_aside import SetAside
-from swarm.actors.store.messages import Committed, WatchStore
+from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import NodeId, ServiceId, TaskId
@@ -37,11 +36,11 @@ from swarm.plan.mesh.directory import MeshDirectory
 from swarm.plan.networks.directory import Directory
 from swarm.plan.nodes.assignments import NodeShare
 from swarm.plan.nodes.departure import is_gone
-from swarm.plan.nodes.leases import Leases
+from swarm.plan.nodes.leases import LEASE_S
 from swarm.plan.usage import Usages
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.runtime.actor import on
+from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Caller
@@ -64,6 +63,7 @@ from swarm.wire.messages.dispatcher import (
     ReportStatus,
     SessionItem,
 )
+from swarm.wire.messages.usage import RenewLease, ReportUsage
 
 WATCHED = WatchStore(frozenset({Kind.CLUSTER, Kind.NODE, Kind.TASK, Kind.NETWORK, Kind.SERVICE}))
 WATCH_WINDOW = 256
@@ -74,7 +74,7 @@ FOREIGN_NODES_MAX = 1000
 """Nodes that an agent may ask about in one request."""
 
 
-class Dispatcher(Vitals):
+class Dispatcher(Actor):
     """The actor `dispatcher` in the leader scope. `term` fences its proposals."""
 
     mailbox_capacity = 16384
@@ -104,7 +104,6 @@ class Dispatcher(Vitals):
         self._directory = Directory(note)
         self._mesh = MeshDirectory(note)
         self._usages = usages or Usages()
-        self._leases = Leases(clock.monotonic())
         self._sessions = Sessions(self._directory, self._mesh, self._usages)
         self._presence = Presence(self._sessions, self._gathered, clock, entropy, self._meter)
         self._departures = Departures(self._directory, self._sessions, self._presence)
@@ -173,6 +172,24 @@ class Dispatcher(Vitals):
         self._propose()
         return None
 
+    @on(RenewLease)
+    def renew_lease(self, request: RenewLease, turn: Turn[None]) -> None:
+        """Answer once this manager surely led after the question, so that no other leader has given the tasks up."""
+        session = self._sessions.named(turn.caller, request.session_id)
+        self._presence.lease_asked(session.node_id)
+        self.answer_in_job(turn, self._confirm_lead)
+
+    async def _confirm_lead(self) -> None:
+        await self._store.ask(ReadBarrier(), timeout_s=LEASE_S)
+
+    @on(ReportUsage)
+    def report_usage(self, request: ReportUsage, turn: Turn[None]) -> None:
+        """Take what the node's own tasks use."""
+        session = self._sessions.named(turn.caller, request.session_id)
+        named = [(usage, self._view.task(usage.task_id)) for usage in request.usages]
+        own = [usage for usage, task in named if task is not None and task.node_id == session.node_id]
+        self._usages.take(own, self._clock.monotonic())
+
     @on(ConfirmNetworks)
     def confirm_networks(self, request: ConfirmNetworks, turn: Turn[None]) -> None:
         """Note how far the node follows the changes of its networks."""
@@ -196,9 +213,7 @@ class Dispatcher(Vitals):
         """Record the node's description. Answered once it is committed."""
         session = self._sessions.named(turn.caller, request.session_id)
         check_description(request.description)
-        wish = NodeWish(description=request.description)
-        wish.waiters.append(_accepted(turn))
-        self._gathered.add_node(session.node_id, wish)
+        self._gathered.add_node(session.node_id, NodeWish(description=request.description, waiters=[_accepted(turn)]))
         self._propose()
 
     @on(GetFile)
@@ -269,12 +284,11 @@ class Dispatcher(Vitals):
         """Handle deadlines, refused writes and slow readers."""
         self._meter.sessions = len(self._sessions)
         self._presence.tick(self._view)
-        self._end_leases()
         self._proposer.tick(self._view)
         self._sessions.networks_changed(self._clock.monotonic())
         self._departures.check()
         self._sessions.try_slow_again()
-        self._sessions.look_at_usages()
+        self._sessions.usages_changed()
         self._push()
 
     @on(Proposed)
@@ -294,7 +308,6 @@ class Dispatcher(Vitals):
 
     def _removed(self, node_id: NodeId) -> None:
         self._presence.forget(node_id)
-        self._leases.forget(node_id)
         self._sessions.end(node_id, SwarmError(ErrorCode.NOT_FOUND, removed_text(node_id)))
 
     def _push(self) -> None:
@@ -333,15 +346,15 @@ class Dispatcher(Vitals):
 
     def _node_moved(self, event: Event) -> None:
         before, after = event.before, event.after
-        assert before is None or isinstance(before, Node), "the table of nodes holds nodes"
-        if isinstance(after, Node):
+        assert isinstance(before, Node | None) and isinstance(after, Node | None), "the table of nodes holds nodes"
+        if after is not None:
             self._presence.watch([after])
             self._sessions.node_changed(before, after)
         elif before is not None:
             self._removed(before.id)
-        self._directory.node_changed(self._view, before, after if isinstance(after, Node) else None)
-        self._mesh.node_changed(self._view, before, after if isinstance(after, Node) else None)
-        self._sessions.manager_moved(NodeId(event.object.id), after.manager if isinstance(after, Node) else None)
+        self._directory.node_changed(self._view, before, after)
+        self._mesh.node_changed(self._view, before, after)
+        self._sessions.manager_moved(NodeId(event.object.id), None if after is None else after.manager)
 
     def _take_cluster(self, cluster: Cluster) -> None:
         self._presence.set_period(cluster.settings.heartbeat_period_s)

@@ -1,4 +1,4 @@
-"""Which nodes are there: their heartbeats, lost connections and copies.
+"""Which nodes are there: their heartbeats, leases, lost connections and copies.
 
 `plan/nodes/liveness.py` decides about silence and `plan/nodes/clones.py` about copies. This module ends the sessions of
 lost nodes, and gathers the changes of their objects.
@@ -12,12 +12,14 @@ from swarm.actors.dispatcher.batch import Gathered, NodeWish
 from swarm.actors.dispatcher.sessions import Session, Sessions
 from swarm.actors.meters import DispatcherMeter
 from swarm.model.ids import NodeId
-from swarm.model.objects import Node, TaskStatus
+from swarm.model.objects import Node, Task, TaskStatus
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import ClusterSettings
 from swarm.model.states import NodeState, TaskState
+from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.clones import Copies
+from swarm.plan.nodes.leases import AWAY, Leases
 from swarm.plan.nodes.liveness import BecomesDisconnected, BecomesDown, Liveness, TasksOrphaned
 from swarm.plan.nodes.patience import given_up
 from swarm.ports.clock import Clock
@@ -29,6 +31,8 @@ TICK_S = 0.25
 """Seconds between checks of deadlines, refused writes and slow readers."""
 STALL_S = 1.0
 """A tick that is later than this means that this process was stalled, which must not be held against any node."""
+LEASES_CHECK_S = 1.0
+"""Seconds between two checks of the nodes that are away."""
 
 
 class Presence:
@@ -44,6 +48,8 @@ class Presence:
         self._meter = meter
         self._liveness = Liveness(ClusterSettings().heartbeat_period_s)
         self._copies = Copies()
+        self._leases = Leases(clock.monotonic())
+        self._leases_checked_at = 0.0
         self._last_tick = clock.monotonic()
         self._stalled_s = 0.0
         """Seconds for which this process could not receive messages. They are subtracted from the clock that nodes are
@@ -61,6 +67,7 @@ class Presence:
         """The node was removed."""
         self._liveness.forget(node_id)
         self._copies.forget(node_id)
+        self._leases.forget(node_id)
 
     def copy_error(self, node: Node, life: str) -> SwarmError | None:
         """Why a machine may not register as this node: another one with the same state would run each task again.
@@ -103,6 +110,10 @@ class Presence:
             self._liveness.stopping(session.node_id, now)
         return period_s
 
+    def lease_asked(self, node_id: NodeId) -> None:
+        """The node wants its lease renewed."""
+        self._leases.asked(node_id, self._clock.monotonic())
+
     def is_sought(self, node_id: NodeId) -> bool:
         """Whether the node has yet to find this leader, and has time to."""
         return self._liveness.is_sought(node_id)
@@ -127,7 +138,18 @@ class Presence:
                 text = "it has not found the new leader yet"
                 self._gathered.add_node(transition.node_id, NodeWish(NodeState.DISCONNECTED, text))
             elif isinstance(transition, TasksOrphaned):
-                self._orphan(view, transition.node_id)
+                text = f"its node {transition.node_id} was down for a day"
+                self._orphan(given_up(view, transition.node_id, self._clock.now()), text)
+        if now >= self._leases_checked_at + LEASES_CHECK_S:
+            self._leases_checked_at = now
+            self._end_leases(view, now)
+
+    def _end_leases(self, view: StoreView, now: float) -> None:
+        """Give up tasks whose nodes are silent, and have surely killed them. Their successors start then."""
+        for node in view.nodes():
+            if node.status.state in AWAY and self._sessions.of(node.id) is None:
+                text = f"its node {node_name(view, node.id)} is silent, and has killed it by now"
+                self._orphan(self._leases.ended(view, node, now, self._clock.now()), text)
 
     def _down(self, transition: BecomesDown) -> None:
         self._meter.lost += 1
@@ -137,10 +159,9 @@ class Presence:
         self._copies.forget(transition.node_id)
         self._gathered.add_node(transition.node_id, NodeWish(NodeState.DOWN, text))
 
-    def _orphan(self, view: StoreView, node_id: NodeId) -> None:
+    def _orphan(self, tasks: Iterable[Task], text: str) -> None:
         now = self._clock.now()
-        text = f"its node {node_id} was down for a day"
-        for task in given_up(view, node_id, now):
+        for task in tasks:
             status = TaskStatus(TaskState.ORPHANED, at=now, error=text, applied_at=now)
             self._gathered.add_status(task.id, status, Reason(ReasonCode.NODE_DOWN, text))
 

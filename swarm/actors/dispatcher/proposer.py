@@ -18,7 +18,6 @@ from swarm.model.store.view import StoreView
 from swarm.plan.nodes.departure import departure
 from swarm.ports.clock import Clock
 from swarm.runtime.actor import Actor
-from swarm.runtime.cell import Call
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Message
@@ -65,7 +64,7 @@ class Proposer:
         self._in_flight_since = self._clock.monotonic()
         if batch.groups:
             request = ProposeChanges(batch.groups, self._term)
-            self._actor.ask_then(self._store, request, lambda call: _proposed(batch, call))
+            self._actor.ask_then(self._store, request, lambda call: Proposed(batch, call.value or (), call.error))
         else:  # the store has all of it already: go on with the rest in another turn
             self._actor.note(Proposed(batch, (), None))
 
@@ -87,10 +86,6 @@ class Proposer:
         if since is not None and self._clock.monotonic() - since >= PROPOSE_TIMEOUT_S:
             text = "the managers cannot write at the moment; `swarm status` on them says why"
             self.gathered.refuse(SwarmError(ErrorCode.UNAVAILABLE, text))
-
-
-def _proposed(batch: Batch, call: Call[tuple[GroupResult, ...]]) -> Proposed:
-    return Proposed(batch, call.value or (), call.error)
 
 
 async def take_out(store: Ref, term: int | None, view: StoreView, node_id: NodeId, clock: Clock) -> None:

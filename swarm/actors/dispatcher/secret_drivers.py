@@ -125,7 +125,7 @@ def _value(what: str, status: int, answer: bytes) -> bytes:
         error = str(found.get("Err") or "")
         data = base64.b64decode(found.get("Value") or "", validate=True)
     except (ValueError, TypeError, AttributeError, binascii.Error):
-        found, error, data = {}, "", b""
+        error, data = "", b""
     if error or status != 200:
         raise SwarmError(ErrorCode.UNAVAILABLE, f"{what} says: {cut(error, ERROR_MAX) or f'HTTP status {status}'}")
     if not data or len(data) > FILE_BYTES_MAX[FileKind.SECRET]:

@@ -224,7 +224,7 @@ class Sessions:
         session.news = True
         self._due[session.node_id] = None
 
-    def look_at_usages(self) -> None:
+    def usages_changed(self) -> None:
         """Mark all sessions if other tasks have to be measured."""
         if self._measured != self._usages.version:
             self._measured = self._usages.version
@@ -260,8 +260,8 @@ class Sessions:
             session = self._by_node.get(node_id)
             if session is not None:
                 tasks += len(session.changed)
-            if session is not None and session.is_open and not self._tell_or_end(session, view):
-                self._slow[node_id] = None
+                if session.is_open and not self._tell_or_end(session, view):
+                    self._slow[node_id] = None
         return bool(self._due)
 
     def _tell_or_end(self, session: Session, view: StoreView) -> bool:
@@ -321,7 +321,7 @@ class Sessions:
         return Assignments(
             sequence=change.sequence,
             full=change.full,
-            specs=tuple([AssignedSpec(key[0], key[1], spec) for key, spec in change.specs]),
+            specs=tuple([AssignedSpec(*key, spec) for key, spec in change.specs]),
             tasks=tuple([AssignedTask(task) for task in change.tasks]),
             removed=change.removed,
             networks=networks,
