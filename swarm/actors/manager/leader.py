@@ -119,23 +119,14 @@ async def run_leader(scope: Scope, manager: ManagerContext, term: int) -> None:
     """Start everything in the table in a leader scope that is open. Returns when all have started."""
     await found_cluster(manager, term)
     for entry in ACTORS:
-        ref = await scope.start(entry.name, lambda entry=entry: entry.make(manager, term))  # type: ignore[misc]
+        ref = await scope.start(entry.name, partial(entry.make, manager, term))
         if entry.on_wire:
             manager.router.register(entry.name, ref)
     for planner in PLANNERS:
         made = planner()
-        await scope.start(
-            made.name,
-            lambda made=made: ControlLoop(  # type: ignore[misc]
-                made,
-                manager.store,
-                manager.clock,
-                manager.entropy,
-                term,
-                manager.aside,
-                manager.meters.planner(made.name),
-            ),
-        )
+        meter = manager.meters.planner(made.name)
+        loop = partial(ControlLoop, made, manager.store, manager.clock, manager.entropy, term, manager.aside, meter)
+        await scope.start(made.name, loop)
 
 
 def leave_leader(manager: ManagerContext) -> None:

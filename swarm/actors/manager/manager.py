@@ -28,7 +28,7 @@ from swarm.actors.manager.listener import GetBoundAddress, ListenerActor
 from swarm.actors.manager.lock import DiskLock
 from swarm.actors.manager.returning import bring_back
 from swarm.actors.raft.member import RaftMember
-from swarm.actors.raft.membership import MembershipActor
+from swarm.actors.raft.membership import RAFT_ID_MAX, MembershipActor
 from swarm.actors.raft.messages import GetRaftStatus, Leadership, RaftStatusView, TransferLeadership, WatchLeadership
 from swarm.actors.raft.start import MemberStart
 from swarm.actors.store.messages import ReadBarrier
@@ -56,8 +56,8 @@ JOIN_TIMEOUT_S = 30.0
 JOIN_RETRY_S = 1.0
 HAND_OVER_S = 3.0
 """Seconds that another manager has to take over the leadership at an orderly stop."""
-LAST_ANSWERS_LOOK_S = 0.1
-LAST_ANSWERS_LOOKS_MAX = 10
+LAST_ANSWERS_CHECK_S = 0.1
+LAST_ANSWERS_CHECKS_MAX = 10
 """How often to check, after that, whether this manager still owes answers."""
 NO_LEADER_HINT = (
     "swarm status shows which managers are missing: bring them back; if they are permanently lost, run "
@@ -102,8 +102,8 @@ async def _hand_over(manager: ManagerContext) -> None:
             return
         await manager.raft.ask(TransferLeadership(), timeout_s=HAND_OVER_S)
         # In the meantime the others learn of the new leader, and it commits what this one had under way.
-        for _ in range(LAST_ANSWERS_LOOKS_MAX):
-            await trio.sleep(LAST_ANSWERS_LOOK_S)
+        for _ in range(LAST_ANSWERS_CHECKS_MAX):
+            await trio.sleep(LAST_ANSWERS_CHECK_S)
             if not manager.node.links.owe_answers:
                 return
     except SwarmError as error:
@@ -205,7 +205,7 @@ async def _how_to_begin(node: NodeContext, life: ManagerLife) -> MemberStart:
     if known:
         raft_id, found = node.file.raft_id, node.state.founding() is not None
     elif node.state.founding() is not None:
-        raft_id, found = RaftId(node.entropy.integer(1, (1 << 63) - 1)), True
+        raft_id, found = RaftId(node.entropy.integer(1, RAFT_ID_MAX)), True
     else:
         node.state.erase_raft()  # left by an interrupted join; that member will be removed
         node.state.data_key(node.entropy)  # a full disk must show before the leader adds a member
@@ -294,12 +294,10 @@ async def _start_actors(
         ON_WIRE, (raft, store, membership, authority, control, files, roots, tokens, people, relay), strict=True
     ):
         node.router.register(name, ref)
-    node.router.manage(lambda: _leads(life), lambda: _leader_link(node, life))
+    node.router.manage(
+        lambda: life.leadership is not None and life.leadership.is_leader, lambda: _leader_link(node, life)
+    )
     return manager
-
-
-def _leads(life: ManagerLife) -> bool:
-    return life.leadership is not None and life.leadership.is_leader
 
 
 async def _leader_link(node: NodeContext, life: ManagerLife) -> Link:

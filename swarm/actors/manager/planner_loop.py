@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
+from itertools import islice
 from typing import Generic, TypeVar
 
 import trio
@@ -132,7 +133,7 @@ class ControlLoop(Actor, Generic[M]):
             self._begin()
         elif self._view is not None:  # otherwise it belongs to a watch from before a restart
             if self._aside:
-                self._look_again(message.events)
+                self._take_up_changed(message.events)
             if not self._is_restarting:
                 self._gather(message.events)
         self._plan_slice()
@@ -165,13 +166,10 @@ class ControlLoop(Actor, Generic[M]):
             # What the planner has remembered since may rest on changes that were never made.
             self._memory = self._memory_before
         refused = message.results is None or any(result is not None for result in message.results)
-        if not refused:
-            self._refusals = 0
-        elif self._refusals < REFUSALS_FREE:
-            self._refusals += 1
+        self._refusals = self._refusals + 1 if refused else 0
+        if 0 < self._refusals <= REFUSALS_FREE:
             self._mark(message.keys)
-        else:
-            self._refusals += 1
+        elif refused:
             pause = growing_pause_s(REFUSAL_PAUSE_S, REFUSAL_PAUSE_S_MAX, self._refusals - REFUSALS_FREE)
             log.warning("%s: refused %d times in a row, retrying in %g s", self._planner.name, self._refusals, pause)
             at = Instant(self._clock.now() + pause)
@@ -227,10 +225,8 @@ class ControlLoop(Actor, Generic[M]):
             self._set_aside.note(name, id, cause)
         self._restart_after(pause_s)
 
-    def _look_again(self, events: Iterable[Event]) -> None:
+    def _take_up_changed(self, events: Iterable[Event]) -> None:
         """Plan for objects again that were set aside and have changed: the cause may be gone."""
-        if not self._aside:
-            return
         changed = {subject(event.object) for event in events if _is_other(event) or self._is_outdated(event)}
         changed &= self._aside
         for id in changed:
@@ -304,7 +300,7 @@ class ControlLoop(Actor, Generic[M]):
             keys = tuple(self._dirty)
             self._dirty = {}
             return keys
-        keys = tuple(key for key, _ in zip(self._dirty, range(count), strict=False))
+        keys = tuple(islice(self._dirty, count))
         for key in keys:
             del self._dirty[key]
         return keys

@@ -16,6 +16,7 @@ from swarm.actors.control.lookup import find_service
 from swarm.actors.control.requests import OperatorsActor
 from swarm.actors.control.slices import in_slices
 from swarm.actors.store.messages import ProposeChanges
+from swarm.model.changes import Change
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.store.view import StoreView
@@ -28,8 +29,8 @@ from swarm.wire.messages.rebalance import BeginMove, CallOffMove, PlanMoves
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 30.0
-"""Seconds between two looks for a move that nobody has asked for."""
+SEARCH_S = 30.0
+"""Seconds between two searches for a move that nobody has asked for."""
 ASK_TIMEOUT_S = 20.0
 
 
@@ -43,17 +44,16 @@ class Rebalancer(OperatorsActor):
         """When tasks have moved by themselves in the last hour."""
 
     async def started(self) -> None:
-        """Start looking."""
-        self.job(self._keep_looking)
+        self.job(self._keep_moving)
 
     @on(PlanMoves)
     def plan(self, request: PlanMoves, turn: Turn[tuple[Move, ...]]) -> None:
         """Show all moves."""
 
-        async def look() -> tuple[Move, ...]:
+        async def answer() -> tuple[Move, ...]:
             return await _wanted(await self._barrier(), request.service, MOVES_MAX)
 
-        self.answer_in_job(turn, look)
+        self.answer_in_job(turn, answer)
 
     @on(BeginMove)
     def begin_move(self, request: BeginMove, turn: Turn[Move | None]) -> None:
@@ -61,7 +61,7 @@ class Rebalancer(OperatorsActor):
 
         async def act() -> Move | None:
             for move in await _wanted(await self._barrier(), request.service, 1):
-                await self._propose(move)
+                await self._propose(begin(move))
                 return move
             return None
 
@@ -74,17 +74,16 @@ class Rebalancer(OperatorsActor):
         async def act() -> None:
             task = (await self._barrier()).task(request.task_id)
             if task is not None and is_sent_away(task):
-                change = call_off(request.task_id, request.why)
-                await self._store.ask(ProposeChanges(((change,),), self._term), timeout_s=ASK_TIMEOUT_S)
+                await self._propose(call_off(request.task_id, request.why))
 
         self.answer_in_job(turn, act)
 
-    async def _propose(self, move: Move) -> None:
-        await self._store.ask(ProposeChanges(((begin(move),),), self._term), timeout_s=ASK_TIMEOUT_S)
+    async def _propose(self, change: Change) -> None:
+        await self._store.ask(ProposeChanges(((change,),), self._term), timeout_s=ASK_TIMEOUT_S)
 
-    async def _keep_looking(self) -> None:
+    async def _keep_moving(self) -> None:
         while True:
-            await trio.sleep(LOOK_S)
+            await trio.sleep(SEARCH_S)
             view = self._local()
             if view.cluster is None or not view.cluster.settings.rebalances or not is_quiet(view, self._clock.now()):
                 continue
@@ -93,7 +92,7 @@ class Rebalancer(OperatorsActor):
             try:
                 for move in await in_slices(first_moves(view, self._with_moves_left(view.services()), 1)):
                     self._moved.setdefault(move.service_id, []).append(now)
-                    await self._propose(move)
+                    await self._propose(begin(move))
                     log.info("%s moves from %s to %s: %s", move.task_name, move.source, move.target, move.why)
             except SwarmError as error:
                 log.info("no task moves now: %s", error.text)

@@ -8,14 +8,14 @@ waits for.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 
 import trio
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.manager.life import ManagerLife
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView, TakePart
-from swarm.actors.raft.survivors import has_leader, look_at
+from swarm.actors.raft.survivors import has_leader, statuses_of
 from swarm.raft.messages import Member, RaftId
 from swarm.raft.returning import MemberLog, ReturnBlocked, way_back
 from swarm.runtime.errors import SwarmError
@@ -23,7 +23,7 @@ from swarm.wire.messages.node import MemberView, NodeStatusView
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 1.0
+CHECK_S = 1.0
 STATUS_S = 5.0
 ACCEPT = "swarm stop, then swarm up --force-new-cluster"
 """What an operator types to continue with what a log still holds."""
@@ -36,24 +36,24 @@ async def bring_back(manager: ManagerContext, life: ManagerLife, join_anew: Call
         if life.leadership is None or life.leadership.leader is None:  # a silent member follows nobody
             try:
                 status: RaftStatusView = await manager.raft.ask(GetRaftStatus(), timeout_s=STATUS_S)
-                if status.is_silent and await _look(manager, life, status, join_anew):
+                if status.is_silent and await _ask_others(manager, life, status, join_anew):
                     return
             except SwarmError as error:
                 log.warning("the way back to the managers is tried again: %s", error.text)
-        await trio.sleep(LOOK_S)
+        await trio.sleep(CHECK_S)
 
 
-async def _look(
+async def _ask_others(
     manager: ManagerContext, life: ManagerLife, status: RaftStatusView, join_anew: Callable[[], Awaitable[bool]]
 ) -> bool:
     """Ask the others once. Returns whether this manager has joined them as a new member."""
     others = [member for member in status.members if member.raft_id != status.raft_id]
-    views = await look_at([Member(one.raft_id, one.node_id, one.address) for one in others], manager.node.links)
+    views = await statuses_of([Member(one.raft_id, one.node_id, one.address) for one in others], manager.node.links)
     if (status.has_lost or any(map(has_leader, views.values()))) and await join_anew():
         log.warning("%s: it joins the managers as a new member", status.problem)
         life.removed()
         return True
-    found = way_back(_log_of(status.raft_id, status), _logs_of(views))
+    found = way_back(_log_of(status.raft_id, status), [_log_of(raft_id, view) for raft_id, view in views.items()])
     if isinstance(found, ReturnBlocked):
         _tell(life, status.problem, _note(status, found, others))
         return False
@@ -73,10 +73,6 @@ def _tell(life: ManagerLife, problem: str, note: str) -> None:
         life.note = note
         log.error("%s; %s", problem, note)
         life.say(f"{problem}; {note}")
-
-
-def _logs_of(views: Mapping[RaftId, NodeStatusView]) -> list[MemberLog]:
-    return [_log_of(raft_id, view) for raft_id, view in views.items()]
 
 
 def _log_of(raft_id: RaftId, view: RaftStatusView | NodeStatusView) -> MemberLog:

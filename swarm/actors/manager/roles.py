@@ -15,7 +15,7 @@ import trio
 from swarm.actors.context import ManagerContext
 from swarm.actors.raft.messages import CheckDemotion, GetRaftStatus, RaftStatusView, TransferLeadership
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
-from swarm.model.changes import Kind, Update
+from swarm.model.changes import Kind
 from swarm.model.ids import RaftId
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
@@ -104,16 +104,13 @@ class RoleManager(Actor):
                 if isinstance(step, RemoveMember):
                     await self._remove(step, self_id)
                 else:
-                    await self._update(step)
+                    await self._store.ask(ProposeChanges(((step,),), term=self._term), timeout_s=ASK_TIMEOUT_S)
             except SwarmError as error:
                 if error.text != self._said:
                     log.warning("roles: not done yet: %s", error.text)
                 self._said = error.text
                 done = False
         return done
-
-    async def _update(self, step: Update) -> None:
-        await self._store.ask(ProposeChanges(((step,),), term=self._term), timeout_s=ASK_TIMEOUT_S)
 
     async def _remove(self, step: RemoveMember, self_id: RaftId) -> None:
         member = step.member

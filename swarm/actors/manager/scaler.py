@@ -47,8 +47,7 @@ class Scaler(Actor):
         """Services on which a bug was logged."""
 
     async def started(self) -> None:
-        """Start looking."""
-        self.job(self._keep_looking)
+        self.job(self._keep_scaling)
 
     @on(GetUsage)
     def usage(self, request: GetUsage, turn: Turn[tuple[TaskUsage, ...]]) -> None:
@@ -62,7 +61,7 @@ class Scaler(Actor):
         view = self._manager.view()
         return self._usages.of(task for service_id in services for task in view.tasks_of_service(service_id))
 
-    async def _keep_looking(self) -> None:
+    async def _keep_scaling(self) -> None:
         while True:
             await trio.sleep(PERIOD_S)
             view = self._manager.view()
@@ -72,7 +71,7 @@ class Scaler(Actor):
             self._histories = {id: history for id, history in self._histories.items() if id in metrics}
             for service in services:
                 try:
-                    await self._look_at(view, service)
+                    await self._scale(view, service)
                 except SwarmError as error:
                     log.info("service %s is scaled later: %s", service.spec.name, error.text)
                 except Exception as bug:  # of one service: the others go on
@@ -80,7 +79,7 @@ class Scaler(Actor):
                         self._stumbled.add(service.id)
                         log.error("service %s cannot scale by itself", service.spec.name, exc_info=bug)
 
-    async def _look_at(self, view: StoreView, service: Service) -> None:
+    async def _scale(self, view: StoreView, service: Service) -> None:
         """Decide on one service, and commit a new number."""
         rules, mode = service.spec.autoscale, service.spec.mode
         assert rules is not None and isinstance(mode, Replicated), "managers refuse others"

@@ -37,7 +37,6 @@ class Wakes:
         self._at.pop(key, None)
 
     def clear(self) -> None:
-        """Wake nothing."""
         self._at.clear()
         self._heap.clear()
 
@@ -59,4 +58,5 @@ class Wakes:
         return due
 
     def _is_void(self, entry: tuple[Instant, str]) -> bool:
-        return self._at.get(entry[1]) != entry[0]
+        at, key = entry
+        return self._at.get(key) != at

@@ -93,7 +93,7 @@ class RaftClients:
             index = self._raft.change_membership(change)
         except RaftError as error:
             raise self._refusal(error) from error
-        self.proposals.add_change(index, self._raft.term, turn.defer())
+        self.proposals.add(index, self._raft.term, turn.defer(), with_index=False)
 
     def _refusal(self, error: RaftError) -> SwarmError:
         raft = self._raft

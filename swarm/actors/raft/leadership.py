@@ -45,27 +45,21 @@ class LeadershipNews:
             return False
         self._made_of = made_of
         leader = raft.membership.find(raft.leader) if raft.leader else None
-        before, self._now = (
-            self._now,
-            Leadership(
-                term=raft.term,
-                leader=RaftId(raft.leader) if raft.leader else None,
-                is_leader=leads,
-                leader_node=NodeId(leader.node_id) if leader else NodeId(""),
-                leader_address=leader.address if leader else "",
-                removed=raft.is_removed,
-            ),
+        before = self._now
+        self._now = Leadership(
+            term=raft.term,
+            leader=RaftId(raft.leader) if raft.leader else None,
+            is_leader=leads,
+            leader_node=NodeId(leader.node_id) if leader else NodeId(""),
+            leader_address=leader.address if leader else "",
+            removed=raft.is_removed,
         )
         if self._now != before:
-            self._log()
+            what = "this member leads" if leads else f"leader {self._now.leader_node or 'unknown'}"
+            log.info("term %d: %s", raft.term, what)
             self._behind = []
             self._tell(self._watchers)
         return before.leader == self._id != self._now.leader
-
-    def _log(self) -> None:
-        now = self._now
-        what = "this member leads" if now.is_leader else f"leader {now.leader_node or 'unknown'}"
-        log.info("term %d: %s", now.term, what)
 
     def _tell(self, sinks: list[Sink[Leadership]]) -> None:
         self._behind += [sink for sink in sinks if not sink.offer(self._now) and sink in self._watchers]

@@ -22,6 +22,7 @@ from swarm.actors.raft.messages import (
     ChangeMembership,
     GetRaftStatus,
     Leadership,
+    MembershipVerb,
     Propose,
     RaftStatusView,
     ReadIndex,
@@ -33,8 +34,7 @@ from swarm.actors.raft.messages import (
 from swarm.actors.raft.parts import MemberParts, Tick, WriteRefused, Written
 from swarm.actors.raft.peers import LinkLost, LinkUp, PeerLinks, RaftPeers
 from swarm.actors.raft.pump import TakeReady
-from swarm.actors.raft.start import MemberStart, begin
-from swarm.actors.raft.views import change_of, view_of
+from swarm.actors.raft.start import MemberStart, begin, entry_of
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.specs import RaftSettings
 from swarm.ports.entropy import Entropy
@@ -43,8 +43,11 @@ from swarm.raft.codec import BadMessage, decode
 from swarm.raft.config import Config
 from swarm.raft.core import Raft
 from swarm.raft.errors import RaftError
+from swarm.raft.messages import AddLearner, Member, MembershipChange, Promote, Remove, UpdateAddress
+from swarm.raft.ready import RaftStatus
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.turn import StreamTurn, Turn
+from swarm.wire.messages.node import MemberView
 from swarm.wire.messages.raft import RaftBulk, RaftMessages, RaftPeer
 
 log = logging.getLogger(__name__)
@@ -109,17 +112,11 @@ class RaftMember(Actor):
         await self._log_store.aclose()
 
     # --- from the others -------------------------------------------------------------------------------------------
+
     @on(RaftMessages)
-    def messages(self, message: RaftMessages, turn: Turn[None]) -> None:
-        """Handle another member's messages."""
-        self._step(message, turn)
-
     @on(RaftBulk)
-    def bulk(self, message: RaftBulk, turn: Turn[None]) -> None:
-        """Handle chunks of another member's snapshot."""
-        self._step(message, turn)
-
-    def _step(self, message: RaftMessages | RaftBulk, turn: Turn[None]) -> None:
+    def step(self, message: RaftMessages | RaftBulk, turn: Turn[None]) -> None:
+        """Handle another member's messages, or chunks of its snapshot."""
         if message.to_member != self._me.raft_id:
             return
         with self._parts.turn():
@@ -134,7 +131,6 @@ class RaftMember(Actor):
 
     @on(LinkUp)
     def link_up(self, message: LinkUp, turn: Turn[None]) -> None:
-        """Note that a link is open."""
         self._parts.peers.link_up(message)
 
     @on(LinkLost)
@@ -173,7 +169,7 @@ class RaftMember(Actor):
     def change_membership(self, request: ChangeMembership, turn: Turn[None]) -> None:
         """Make one membership change. Answered once it is committed."""
         with self._parts.turn():
-            self._parts.clients.change_membership(change_of(request), turn)
+            self._parts.clients.change_membership(_change_of(request), turn)
 
     @on(WatchLeadership)
     def watch_leadership(self, request: WatchLeadership, turn: StreamTurn[Leadership]) -> None:
@@ -182,9 +178,8 @@ class RaftMember(Actor):
 
     @on(GetRaftStatus)
     def status(self, request: GetRaftStatus, turn: Turn[RaftStatusView]) -> RaftStatusView:
-        """The member's present status."""
         status = self.raft.status
-        members = tuple(view_of(member, status, self._me, self._parts.peers) for member in status.membership.members)
+        members = tuple(_view_of(member, status, self._me, self._parts.peers) for member in status.membership.members)
         return RaftStatusView(
             raft_id=self._me.raft_id,
             role=status.role.value,
@@ -240,39 +235,69 @@ class RaftMember(Actor):
 
     @on(StoreTook)
     def store_took(self, message: StoreTook, turn: Turn[None]) -> None:
-        """The store took a message that had to wait."""
         with self._parts.turn():
             self._parts.feed.took(message)
 
     @on(StoreRefilled)
     def store_refilled(self, message: StoreRefilled, turn: Turn[None]) -> None:
-        """A new store has the snapshot."""
         with self._parts.turn():
             self._parts.feed.refilled(message)
 
     @on(SnapshotEncoded)
     def snapshot_encoded(self, message: SnapshotEncoded, turn: Turn[None]) -> None:
-        """The store has encoded its state."""
         self._parts.snapshots.encoded(message)
 
     @on(SnapshotSaved)
     def snapshot_saved(self, message: SnapshotSaved, turn: Turn[None]) -> None:
-        """The snapshot is durable."""
         self._parts.snapshots.saved(message)
 
     @on(SnapshotEnded)
     def snapshot_ended(self, message: SnapshotEnded, turn: Turn[None]) -> None:
-        """Saving a snapshot has ended, or failed."""
         self._parts.snapshots.ended(message)
 
     @on(SnapshotLoaded)
     def snapshot_loaded(self, message: SnapshotLoaded, turn: Turn[None]) -> None:
-        """A stored snapshot was loaded and can be sent."""
         with self._parts.turn():
             self._parts.snapshots.loaded(message)
 
     # --- what the core has ready -------------------------------------------------------------------------------------
     @on(TakeReady)
     def take_ready(self, message: TakeReady, turn: Turn[None]) -> None:
-        """Carry it away."""
         self._parts.pump.take()
+
+
+def _view_of(member: Member, status: RaftStatus, me: RaftPeer, peers: RaftPeers) -> MemberView:
+    """One member as this one sees it. A connection outlives a machine without power by half a minute, so a leader
+    counts only members that answer."""
+    raft_id, progress = RaftId(member.raft_id), status.progress.get(member.raft_id)
+    is_reachable, problem = True, ""
+    if raft_id != me.raft_id:
+        is_reachable, problem = peers.is_reachable(raft_id), peers.problem(raft_id)
+    if is_reachable and progress is not None and not progress.active:
+        is_reachable, problem = False, "it does not answer, although it is connected"
+    elif progress is not None and progress.differs_at:
+        problem = f"it has committed entries that the leader does not have, from entry {progress.differs_at} on"
+    return MemberView(
+        raft_id=raft_id,
+        node_id=NodeId(member.node_id),
+        address=member.address,
+        leader=raft_id == status.leader,
+        reachable=is_reachable,
+        match_index=progress.match if progress is not None else 0,
+        learner=member.learner,
+        problem=problem,
+    )
+
+
+def _change_of(request: ChangeMembership) -> MembershipChange:
+    """The request in the core's terms."""
+    member = request.member
+    match request.verb:
+        case MembershipVerb.ADD_LEARNER:
+            return AddLearner(entry_of(member))
+        case MembershipVerb.PROMOTE:
+            return Promote(member.raft_id)
+        case MembershipVerb.REMOVE:
+            return Remove(member.raft_id)
+        case MembershipVerb.UPDATE:
+            return UpdateAddress(member.raft_id, member.address)

@@ -121,7 +121,7 @@ class MemberParts:
         self.gap.check()
         if self.news.publish():
             self.clients.leadership_lost()
-        self._time.plan(look_in_s=self._check_in_s())
+        self._time.plan(check_in_s=self._check_in_s())
 
     def _check_in_s(self) -> float:
         """Seconds that this member may sleep before it has to check on its own requests and its disk."""

@@ -26,10 +26,10 @@ STEP_DOWN_S = 3.0
 
 async def unseen(others: Sequence[Member], links: PeerLinks, last_term: Term, last_index: Index) -> tuple[Member, ...]:
     """The managers whose logs could not be read. PRECONDITION: another manager should be forced instead, or none."""
-    views = await look_at(others, links)
+    views = await statuses_of(others, links)
     if any(has_leader(view) for view in views.values()):
         await trio.sleep(STEP_DOWN_S)
-        views = await look_at(others, links)
+        views = await statuses_of(others, links)
     for member in others:
         view = views.get(member.raft_id)
         if view is not None:
@@ -37,11 +37,11 @@ async def unseen(others: Sequence[Member], links: PeerLinks, last_term: Term, la
     return tuple(member for member in others if member.raft_id not in views)
 
 
-async def look_at(others: Sequence[Member], links: PeerLinks) -> dict[RaftId, NodeStatusView]:
+async def statuses_of(others: Sequence[Member], links: PeerLinks) -> dict[RaftId, NodeStatusView]:
     """The status of each manager that answers and has a log, by member ID."""
     views: dict[RaftId, NodeStatusView] = {}
 
-    async def look(member: Member) -> None:
+    async def ask(member: Member) -> None:
         try:
             link = await links.to(member.address, timeout_s=DIAL_S)
             if link.peer.node_id == member.node_id:
@@ -53,7 +53,7 @@ async def look_at(others: Sequence[Member], links: PeerLinks) -> dict[RaftId, No
 
     async with trio.open_nursery() as nursery:
         for member in others:
-            nursery.start_soon(look, member)
+            nursery.start_soon(ask, member)
     return views
 
 

@@ -33,7 +33,7 @@ class RaftTime:
         self._planned = 0
         """Ticks from then to the next one that matters. That many at once are not a stall."""
         self._due_at = self._seen_at + tick_s
-        self._look_at = inf
+        self._check_at = inf
         """When the member has to check on its own requests and its disk."""
         self._sleep = trio.CancelScope()
 
@@ -49,15 +49,15 @@ class RaftTime:
         for _ in range(min(ticks, most)):
             self._raft.tick()
 
-    def plan(self, *, look_in_s: float = inf) -> None:
-        """Sleep until the core's next tick that matters, or for `look_in_s` at most if the member itself waits for
+    def plan(self, *, check_in_s: float = inf) -> None:
+        """Sleep until the core's next tick that matters, or for `check_in_s` at most if the member itself waits for
         something.
 
         Incoming messages postpone the core's ticks, but not this deadline.
         """
         self._planned = self._raft.due_in
-        self._look_at = min(self._look_at, trio.current_time() + look_in_s) if look_in_s < inf else inf
-        self._due_at = min(self._seen_at + self._planned * self._tick_s, self._look_at)
+        self._check_at = min(self._check_at, trio.current_time() + check_in_s) if check_in_s < inf else inf
+        self._due_at = min(self._seen_at + self._planned * self._tick_s, self._check_at)
         if self._due_at < self._sleep.deadline:
             self._sleep.deadline = self._due_at
 
@@ -68,7 +68,7 @@ class RaftTime:
                 await trio.sleep_forever()
             if trio.current_time() < self._due_at:
                 continue
-            self._look_at = inf
+            self._check_at = inf
             self._due_at = inf  # until the member has caught up and planned again
             if not self._wake():
                 self._due_at = trio.current_time() + self._tick_s

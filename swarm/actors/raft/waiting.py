@@ -38,15 +38,8 @@ class WaitingProposals:
     def __len__(self) -> int:
         return len(self._by_index)
 
-    def add(self, index: Index, term: Term, later: Later[int]) -> None:
-        """Answer `later` with the index once the entry has been passed to the store."""
-        self._add(index, term, later, with_index=True)
-
-    def add_change(self, index: Index, term: Term, later: Later[None]) -> None:
-        """Answer `later` when the membership change at `index` is committed."""
-        self._add(index, term, later, with_index=False)
-
-    def _add(self, index: Index, term: Term, later: Later[Any], *, with_index: bool) -> None:
+    def add(self, index: Index, term: Term, later: Later[Any], *, with_index: bool = True) -> None:
+        """Answer `later` once the entry at `index` is committed and has been passed to the store."""
         before = self._by_index.get(index)
         if before is not None:
             # A leader's log holds everything that was committed. An entry of an earlier term that it lacks never will
@@ -110,7 +103,6 @@ class WaitingReads:
         return context
 
     def answer(self, context: int, index: Index) -> None:
-        """Answer the read with its index."""
         read = self._waiting.pop(context, None)
         if read is not None:
             read.later.answer(index)
@@ -130,7 +122,6 @@ class WaitingReads:
         yield from list(self._waiting.items())
 
     def fail(self, context: int, error: SwarmError) -> None:
-        """Fail one read."""
         read = self._waiting.pop(context, None)
         if read is not None:
             read.later.fail(error)

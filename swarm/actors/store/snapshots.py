@@ -1,6 +1,6 @@
 """Encodes the store's state as the chunks of a snapshot, and decodes it.
 
-    format byte, then pieces: four bytes of length, then the bytes of `change_codec.encode_objects`
+    format byte, then pieces: four bytes of length, then the bytes of `encode_objects`
 
 The whole is cut into chunks of 64 KiB, regardless of pieces. Objects are ordered so that each can be inserted. Both
 directions work piece by piece and let the event loop run in between.

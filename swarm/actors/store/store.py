@@ -198,7 +198,8 @@ class StoreActor(Actor):
         other."""
         found = self._proposals.take(message.number)
         if found is not None:
-            found[0].failed(message.error)
+            proposal, _ = found
+            proposal.failed(message.error)
 
     # --- applying --------------------------------------------------------------------------------------------------
     @on(ApplyEntries)
@@ -218,14 +219,13 @@ class StoreActor(Actor):
         self._publish(events)
 
     def _apply(self, entry: AppliedEntry, events: list[Event]) -> None:
-        found = self._proposals.take(entry.data[:NUMBER_BYTES])
-        groups = self._decoded(entry) if found is None else found[1]
+        proposal, groups = self._proposals.take(entry.data[:NUMBER_BYTES]) or (None, self._decoded(entry))
         results, happened = self._store.apply(groups, Version(entry.index))
         self.journal.record(self._store, groups, happened, Version(entry.index))
         self._applied = entry.index
         events += happened
-        if found is not None:
-            found[0].applied(results)
+        if proposal is not None:
+            proposal.applied(results)
 
     def _decoded(self, entry: AppliedEntry) -> Sequence[Group]:
         try:
@@ -285,11 +285,9 @@ class StoreActor(Actor):
         cluster = self._store.cluster
         if cluster is not None and cluster.settings.raft != self._compaction:
             self._compaction = cluster.settings.raft
-            self._tell_raft(SetCompaction(self._compaction.snapshot_interval, self._compaction.kept_entries))
-
-    def _tell_raft(self, message: Message) -> None:
-        if not self._raft.offer(message):
-            self.job(self._raft.tell, message)
+            message = SetCompaction(self._compaction.snapshot_interval, self._compaction.kept_entries)
+            if not self._raft.offer(message):
+                self.job(self._raft.tell, message)
 
     # --- reading ---------------------------------------------------------------------------------------------------
     @on(ReadBarrier)

@@ -126,7 +126,7 @@ async def test_what_a_member_waits_for_itself_is_not_put_off_by_what_it_hears(
         assert found.time is not None
         for _ in range(8):
             found.time.catch_up()
-            found.time.plan(look_in_s=0.5)
+            found.time.plan(check_in_s=0.5)
             await trio.sleep(0.2)
         assert found.woken == [pytest.approx(0.5), pytest.approx(1.1)]
         found.move()  # nothing is waited for any more

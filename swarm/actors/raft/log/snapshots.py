@@ -54,7 +54,7 @@ class SnapshotSaved(Message):
 
 @frozen
 class SnapshotEnded(Message):
-    """Taking a snapshot has ended. If it failed, a later `look` tries again."""
+    """Taking a snapshot has ended. If it failed, a later `check` tries again."""
 
     problem: str = ""
 
