@@ -67,7 +67,6 @@ class BadMessage(Exception):
 
 
 def encode(message: RaftMessage) -> bytes:
-    """Encode a message."""
     if isinstance(message, Append):
         return _pack(_append_fields(message))
     if isinstance(message, SnapshotChunk):

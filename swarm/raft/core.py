@@ -135,7 +135,7 @@ class Raft(RaftView):
         if isinstance(message, Removed):
             membership.on_removed(state, message)
             return
-        if message.sender in self._removed_members():
+        if message.sender in state.log.membership_at(state.log.commit).removed:
             state.send(Removed(message.sender, state.id, state.term))
             return
         if message.term != state.term and not self._admit(message):
@@ -143,10 +143,6 @@ class Raft(RaftView):
         if state.role is RaftRole.LEADER and type(message) in TO_LEADER and message.sender not in state.progress:
             return
         TABLE[state.role][type(message)](state, message)
-
-    def _removed_members(self) -> tuple[RaftId, ...]:
-        log = self._state.log
-        return log.membership_at(log.commit).removed
 
     def _admit(self, message: RaftMessage) -> bool:
         """Compare another term's message with the present term (paper 5.1). True when it has to be handled now, in the

@@ -63,7 +63,7 @@ class Log:
         self.last_index = self.base_index
         self._extend(kept)
 
-    # --- looking ---------------------------------------------------------------------------------------------------
+    # --- reading ---------------------------------------------------------------------------------------------------
     @property
     def first_index(self) -> Index:
         """The first entry that is not compacted."""
@@ -71,7 +71,6 @@ class Log:
 
     @property
     def last_term(self) -> Term:
-        """The term of the last entry."""
         return self._entries[-1].term if self._entries else self.base_term
 
     def term_at(self, index: Index) -> Term | None:

@@ -79,7 +79,6 @@ class RaftView:
 
     @property
     def last_index(self) -> Index:
-        """The last entry."""
         return self._state.log.last_index
 
     @property
@@ -105,7 +104,6 @@ class RaftView:
 
     @property
     def term(self) -> Term:
-        """The present term."""
         return self._state.term
 
     @property
@@ -160,7 +158,6 @@ class RaftView:
 
     @property
     def is_removed(self) -> bool:
-        """Whether this member was removed."""
         return self._state.removed
 
     @property

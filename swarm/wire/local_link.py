@@ -49,7 +49,6 @@ class DaemonLink:
         await self._link.closed()
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
-        """The answer."""
         return await self._link.ref(declaration(request).to).ask(request, timeout_s=timeout_s)
 
     def stream(self, request: Subscribe[T]) -> RemoteStream[T]:
@@ -117,7 +116,6 @@ class _Program:
         incoming.fail(SwarmError(ErrorCode.NOT_FOUND, "a program answers no calls"))
 
     def carry(self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]) -> None:
-        """Run the connection."""
 
         async def run() -> None:
             link.started()

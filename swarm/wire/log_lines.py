@@ -22,7 +22,7 @@ from swarm.wire.messages.node import TaskLogLine
 
 OVERLAP_S = 10.0
 """Seconds that are requested again, since the clocks of nodes may differ by that much."""
-TOLD_MAX = 50_000
+REMEMBERED_MAX = 50_000
 """Lines remembered for that purpose."""
 LINE_BYTES_MAX = 16 << 20
 """A longer line is shown in parts of about this size."""
@@ -63,7 +63,7 @@ class ShownLines:
         texts = line.data.split(b"\n")
         known = [hash((*output, text)) for text in texts]
         if self.again:
-            new = [number for number, each in enumerate(known) if not self._was_told(each)]
+            new = [number for number, each in enumerate(known) if not self._was_shown(each)]
             if not new:
                 return None
             if len(new) < len(known):
@@ -83,7 +83,7 @@ class ShownLines:
         self.again = Counter(each for at, known in self.lines if at >= self.since for each in known)
         return self.since
 
-    def _was_told(self, known: _Known) -> bool:
+    def _was_shown(self, known: _Known) -> bool:
         left = self.again.get(known, 0)
         if left == 1:
             del self.again[known]
@@ -94,7 +94,7 @@ class ShownLines:
     def _remember(self, at: Instant, known: tuple[_Known, ...]) -> None:
         self.lines.append((at, known))
         self.count += len(known)
-        while self.count > TOLD_MAX and len(self.lines) > 1:
+        while self.count > REMEMBERED_MAX and len(self.lines) > 1:
             self.count -= len(self.lines.popleft()[1])
 
 

@@ -7,14 +7,12 @@ client: a thread gives it a socket and passes the frames on.
 from __future__ import annotations
 
 import socket
-from collections.abc import Awaitable
 from queue import SimpleQueue
 from threading import Thread
-from typing import Protocol
 
 import trio
 
-from swarm.ports.network.net import DialError, Transport, TransportClosed
+from swarm.ports.network.net import DialError, Net, Transport, TransportClosed
 from swarm.ports.storage.logins import Login, load
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.local import LocalTransport
@@ -22,14 +20,6 @@ from swarm.wire.websocket.net import open_net
 
 DIAL_S = 10.0
 """For each manager."""
-
-
-class Dial(Protocol):
-    """Connects to the manager at host:port. Raises `DialError`."""
-
-    def __call__(self, address: str, *, timeout_s: float) -> Awaitable[Transport]:
-        """The connection."""
-        ...
 
 
 def connect(context: str) -> socket.socket:
@@ -47,30 +37,30 @@ def connect(context: str) -> socket.socket:
 async def _relay(login: Login, local: socket.socket, outcome: SimpleQueue[SwarmError | None]) -> None:
     """Pass on frames until either side closes."""
     command = LocalTransport(trio.SocketStream(trio.socket.from_stdlib_socket(local)))
-    is_told = False
+    has_outcome = False
     try:
         async with open_net(login.credentials) as net:
             try:
-                manager = await _dialled(login, net.dial)
+                manager = await _dialled(login, net)
             except SwarmError as error:  # here: the net's nursery would put it into a group
-                is_told = True
+                has_outcome = True
                 return outcome.put(error)
-            is_told = True
+            has_outcome = True
             outcome.put(None)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_pass_on, command, manager, nursery.cancel_scope)
                 nursery.start_soon(_pass_on, manager, command, nursery.cancel_scope)
     finally:
-        if not is_told:  # a bug must not leave the command waiting
+        if not has_outcome:  # a bug must not leave the command waiting
             outcome.put(SwarmError(ErrorCode.INTERNAL, f"the connection to {login.name} failed"))
         await command.aclose()
 
 
-async def _dialled(login: Login, dial: Dial) -> Transport:
+async def _dialled(login: Login, net: Net) -> Transport:
     problems: dict[str, None] = {}
     for address in login.managers:
         try:
-            return await dial(address, timeout_s=DIAL_S)
+            return await net.dial(address, timeout_s=DIAL_S)
         except DialError as error:
             problems[str(error)] = None
     hint = "if the login has expired, `swarm user invite NAME` on a manager prints what logs in again"

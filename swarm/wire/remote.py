@@ -23,17 +23,16 @@ from swarm.wire.connection import Connection
 from swarm.wire.mux.frames import ASK, STREAM, TELL
 from swarm.wire.registry import Lane, WireMessage
 
-LOOK_S = 3.5
-"""Seconds between two looks of a reader who waits for the next item of a stream on the bulk lane. A ping goes out after the
+CHECK_S = 3.5
+"""Seconds between two checks of a reader who waits for the next item of a stream on the bulk lane. A ping goes out after the
 first at which nothing has arrived on the connection."""
-SILENT_LOOKS = 3
+SILENT_CHECKS = 3
 """After so many in a row, the peer does not answer. It had 7 s, since its machine may have too much to do."""
 STALL_S = 1.0
-"""A look that came this much too late shows that this process stood still, and not the peer."""
+"""A check that came this much too late shows that this process stood still, and not the peer."""
 
 R = TypeVar("R")
 T = TypeVar("T")
-Caller = tuple[str, str, str, str]
 
 
 class Local(Protocol):
@@ -58,6 +57,14 @@ class Lanes(Protocol):
         ...
 
 
+def declared_for(actor: str, message: object) -> WireMessage:
+    """How a message is declared. Raises `TypeError` if it is for another actor."""
+    declared = declaration(message)
+    if declared.to != actor:
+        raise TypeError(f"{declared.tag} is for the actor {declared.to!r}, not for {actor!r}")
+    return declared
+
+
 class RemoteRef:
     """An actor of the peer, by name. Its calls raise UNAVAILABLE once the link has ended.
 
@@ -79,7 +86,7 @@ class RemoteRef:
 
         False when the link is over or its outbox is full. True does not prove that the message arrived.
         """
-        declared = self._declared(message)
+        declared = declared_for(self.name, message)
         try:
             connection = self.link.connection(declared.lane)
             if not connection.mux.has_room:
@@ -91,7 +98,7 @@ class RemoteRef:
 
     async def tell(self, message: Message) -> None:
         """Send, and wait until the remote mailbox has the message. Raises the `SwarmError` that it was refused with."""
-        declared = self._declared(message)
+        declared = declared_for(self.name, message)
         connection = self.link.connection(declared.lane)
         body = encode_message(declared, message)
         await connection.room()
@@ -100,7 +107,7 @@ class RemoteRef:
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
         """The answer; see `Ref.ask`. Raises UNAVAILABLE when the link ends first: the outcome is then unknown."""
-        declared = self._declared(request)
+        declared = declared_for(self.name, request)
         connection = self.link.connection(declared.lane)
         body = encode_message(declared, request)
         context = asking()
@@ -119,13 +126,7 @@ class RemoteRef:
 
     def stream(self, request: Subscribe[T], *, window: int = DEFAULT_WINDOW) -> RemoteStream[T]:
         """A stream that lasts as long as its context. Leaving the context also ends it at the peer."""
-        return RemoteStream(self.link, self._declared(request), request, window, self._caller)
-
-    def _declared(self, message: object) -> WireMessage:
-        declared = declaration(message)
-        if declared.to != self.name:
-            raise TypeError(f"{declared.tag} is for the actor {declared.to!r}, not for {self.name!r}")
-        return declared
+        return RemoteStream(self.link, declared_for(self.name, request), request, window, self._caller)
 
 
 class RemoteStream(AbstractAsyncContextManager[Inlet[T]], Generic[T]):
@@ -191,16 +192,16 @@ class RemoteInlet(Generic[T]):
         The link itself checks workers only once a minute (`routing/link.py`), so idle ones cost nothing for this.
         """
         pipe, connection = self._inflow.pipe, self._connection
-        heard, looks = connection.heard, 0
-        while looks < SILENT_LOOKS:
-            with trio.move_on_after(LOOK_S) as wait:
+        heard, silent = connection.heard, 0
+        while silent < SILENT_CHECKS:
+            with trio.move_on_after(CHECK_S) as wait:
                 return await pipe.receive()
             stood_still = trio.current_time() > wait.deadline + STALL_S
-            looks = 0 if connection.heard != heard or stood_still else looks + 1
+            silent = 0 if connection.heard != heard or stood_still else silent + 1
             heard = connection.heard
-            if looks == 1:
+            if silent == 1:
                 connection.ping()
-        text = f"{connection.link} has not answered for {SILENT_LOOKS * LOOK_S:g} s"
+        text = f"{connection.link} has not answered for {SILENT_CHECKS * CHECK_S:g} s"
         raise SwarmError(ErrorCode.UNAVAILABLE, text)
 
     async def receive(self) -> T:

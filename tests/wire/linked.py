@@ -21,6 +21,7 @@ from swarm.wire.messages.ca import GetRootCertificate, RootCertificate
 from swarm.wire.messages.dispatcher import NodeHeartbeat, NodeHeartbeatReply, OpenSession, SessionItem, SessionOpened
 from swarm.wire.messages.node import ReadLogs, TaskLogLine
 from swarm.wire.messages.raft import RaftBulk, RaftMessages
+from swarm.wire.mux.mux import Mux
 from swarm.wire.routing.link import Link
 from tests.wire.nodes import CLUSTER, Node, open_node
 
@@ -133,8 +134,13 @@ async def settle() -> None:
     await trio.testing.wait_all_tasks_blocked()
 
 
+def calls_of(mux: Mux) -> int:
+    """Number of open calls of both sides."""
+    return len(mux._ours) + len(mux._theirs)
+
+
 def open_calls(link: Link) -> int:
-    return sum(connection.mux.open_calls for connection in link.connections.values())
+    return sum(calls_of(connection.mux) for connection in link.connections.values())
 
 
 async def refusal(link: Link, session: str) -> SwarmError:

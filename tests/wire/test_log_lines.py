@@ -52,7 +52,7 @@ def test_lines_that_a_tail_left_out_stay_out() -> None:
 
 
 def test_only_the_newest_lines_are_remembered(monkeypatch) -> None:
-    monkeypatch.setattr(log_lines, "TOLD_MAX", 3)
+    monkeypatch.setattr(log_lines, "REMEMBERED_MAX", 3)
     shown = ShownLines(has_tail=False)
     texts(shown, *[line(str(number), number) for number in range(5)])
     assert shown.count == 3

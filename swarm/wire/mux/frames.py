@@ -31,6 +31,13 @@ WANT = 9
 
 NAMES = ("hello", "open", "item", "credit", "end", "fail", "cancel", "ping", "go-away", "want")
 
+# Where a frame has what. Frames stay plain tuples, since they are made and read for every message.
+KIND_AT = 0
+CALL_AT = 1
+"""In the frames from `OPEN` to `CANCEL`."""
+BODY_AT = 2
+"""In `ITEM`, and in an `END` that has one."""
+
 # The four kinds of call, as in `Ref`.
 OFFER = 0
 TELL = 1
@@ -103,7 +110,8 @@ class Open(NamedTuple):
     """The original caller, when a manager forwards its call: see `caller_of`."""
 
 
-_NUMBER = (int, float)
+CALL_KIND_AT = Open._fields.index("kind")
+_CHAIN_AT = Open._fields.index("chain")
 _NONE = type(None)
 _SHAPES: dict[int, tuple[int, tuple[Any, ...]]] = {
     # kind: (number of required elements, type of each element)
@@ -194,18 +202,18 @@ def decode_batch(data: bytes) -> list[Frame]:
 
 
 def _checked(frame: object) -> bool:
-    if type(frame) is not tuple or not frame or type(frame[0]) is not int:
+    if type(frame) is not tuple or not frame or type(kind := frame[KIND_AT]) is not int:
         raise FrameError("a frame that is not an array with a kind")
-    shape = _SHAPES.get(frame[0])
+    shape = _SHAPES.get(kind)
     if shape is None:
         return False
     least, types = shape
     if len(frame) < least:
-        raise FrameError(f"{NAMES[frame[0]]} frame of {len(frame)} elements, needs {least}")
+        raise FrameError(f"{NAMES[kind]} frame of {len(frame)} elements, needs {least}")
     for element, wanted in zip(frame, types, strict=False):
         if not isinstance(element, wanted) or (wanted is int and type(element) is bool):
-            raise FrameError(f"{NAMES[frame[0]]} frame with a {type(element).__name__} in the wrong place")
-    if frame[0] == OPEN and len(frame) > 7 and not all(type(link) is str for link in frame[7]):
+            raise FrameError(f"{NAMES[kind]} frame with a {type(element).__name__} in the wrong place")
+    if kind == OPEN and len(frame) > _CHAIN_AT and not all(type(link) is str for link in frame[_CHAIN_AT]):
         raise FrameError("open frame with a chain that is not of texts")
     return True
 

@@ -12,25 +12,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from swarm.runtime.errors import ErrorCode
-from swarm.wire.mux.events import (
-    Answered,
-    Cancelled,
-    Credited,
-    Ended,
-    Event,
-    Failed,
-    GoneAway,
-    ItemArrived,
-    LaneWanted,
-    Opened,
-    Ponged,
-    Up,
-)
+from swarm.wire.mux import events as e
 from swarm.wire.mux.frames import (
     BATCH_BYTES,
+    BODY_AT,
+    CALL_AT,
+    CALL_KIND_AT,
     CANCEL,
     CREDIT,
     END,
@@ -39,6 +29,7 @@ from swarm.wire.mux.frames import (
     GO_AWAY,
     HELLO,
     ITEM,
+    KIND_AT,
     NAMES,
     OFFER,
     OPEN,
@@ -83,13 +74,9 @@ class Mux:
         """Hello, and a GoAway before the connection is up: the frames that may precede the peer's Hello."""
         self._outbox: deque[tuple[int, Frame]] = deque()
         self.outbox_bytes = 0
-        self._events: list[Event] = []
+        self._events: list[e.Event] = []
 
     # --- local operations -------------------------------------------------------------------------------------------
-    @property
-    def open_calls(self) -> int:
-        """Number of open calls of both sides."""
-        return len(self._ours) + len(self._theirs)
 
     @property
     def has_room(self) -> bool:
@@ -229,17 +216,17 @@ class Mux:
         return batch
 
     # --- the peer's frames ------------------------------------------------------------------------------------------
-    def receive(self, frames: Iterable[Frame]) -> list[Event]:
+    def receive(self, frames: Iterable[Frame]) -> list[e.Event]:
         """The events of these frames, in order.
 
         Raises `ProtocolError` when a frame is not allowed in the current state.
         """
         for frame in frames:
-            kind = frame[0]
+            kind = frame[KIND_AT]
             call = None
             state = self.state
             if state is MuxState.UP and OPEN <= kind <= CANCEL:
-                number: int = frame[1]
+                number: int = frame[CALL_AT]
                 ours = (number & 1) == self._parity
                 call = (self._ours if ours else self._theirs).get(number)
                 if call is not None:
@@ -247,35 +234,37 @@ class Mux:
                 elif ours and number:
                     state = MuxState.OURS_GONE if number < self._next else MuxState.OURS_UNUSED
                 else:
-                    new = number > self._last_theirs or (kind == OPEN and frame[2] == OFFER and number == 0)
+                    new = number > self._last_theirs or (kind == OPEN and frame[CALL_KIND_AT] == OFFER and number == 0)
                     state = MuxState.THEIRS_UNUSED if new else MuxState.THEIRS_GONE
             handler = _TABLE.get((state, kind))
             if handler is None:
-                about = f" {frame[1]}" if OPEN <= kind <= CANCEL else ""
+                about = f" {frame[CALL_AT]}" if OPEN <= kind <= CANCEL else ""
                 raise ProtocolError(f"{NAMES[kind]}{about} came in state {state.value!r}")
             handler(self, call, frame)
         events, self._events = self._events, []
         return events
 
     def _on_hello(self, call: OpenCall | None, frame: Frame) -> None:
-        hello = Hello(*frame[:4])
         self.state = MuxState.UP
-        self._events.append(Up(hello))
+        self._events.append(e.Up(Hello(*frame[:4])))
 
     def _on_ping(self, call: OpenCall | None, frame: Frame) -> None:
-        if frame[2]:
-            self._events.append(Ponged(frame[1]))
+        _, number, is_answer = frame[:3]
+        if is_answer:
+            self._events.append(e.Ponged(number))
         else:
-            self._put(FRAME_BYTES, (PING, frame[1], True))
+            self._put(FRAME_BYTES, (PING, number, True))
 
     def _on_want(self, call: OpenCall | None, frame: Frame) -> None:
-        self._events.append(LaneWanted(frame[1]))
+        _, lane = frame[:2]
+        self._events.append(e.LaneWanted(lane))
 
     def _on_go_away(self, call: OpenCall | None, frame: Frame) -> None:
         self._outbox.clear()
         self.outbox_bytes = 0
-        self._end(frame[1])
-        self._events.append(GoneAway(frame[1]))
+        _, reason = frame[:2]
+        self._end(reason)
+        self._events.append(e.GoneAway(reason))
 
     def _on_open(self, call: OpenCall | None, frame: Frame) -> None:
         opened = Open(*frame[:9])
@@ -283,7 +272,7 @@ class Mux:
         if kind == OFFER:
             if number:
                 raise ProtocolError(f"an offer with the number {number}")
-            self._events.append(Opened(0, opened))
+            self._events.append(e.Opened(0, opened))
             return
         if not number or not TELL <= kind <= STREAM or not 0 <= opened.window <= WINDOW_MAX:
             raise ProtocolError(f"open {number} of kind {kind} with window {opened.window}")
@@ -296,27 +285,23 @@ class Mux:
         elif self._held_bytes > self.limits.held_bytes:
             self.fail(number, ErrorCode.MAILBOX_FULL, f"calls of more than {self.limits.held_bytes} bytes are waiting")
         else:
-            self._events.append(Opened(number, opened))
+            self._events.append(e.Opened(number, opened))
 
-    def _on_answer(self, call: OpenCall | None, frame: Frame) -> None:
-        assert call is not None
+    def _on_answer(self, call: OpenCall, frame: Frame) -> None:
         self._drop_ours(call)
-        self._events.append(Answered(call.number, frame[2] if len(frame) > 2 else b""))
+        self._events.append(e.Answered(call.number, frame[BODY_AT] if len(frame) > BODY_AT else b""))
 
-    def _on_end(self, call: OpenCall | None, frame: Frame) -> None:
-        assert call is not None
+    def _on_end(self, call: OpenCall, frame: Frame) -> None:
         self._drop_ours(call)
-        self._events.append(Ended(call.number))
+        self._events.append(e.Ended(call.number))
 
-    def _on_fail(self, call: OpenCall | None, frame: Frame) -> None:
-        assert call is not None
+    def _on_fail(self, call: OpenCall, frame: Frame) -> None:
         self._drop_ours(call)
-        details = {str(key): str(value) for key, value in frame[4].items()} if len(frame) > 4 else {}
-        self._events.append(Failed(call.number, frame[2], frame[3], details))
+        _, _, code, text, details = (*frame, {})[:5]
+        self._events.append(e.Failed(call.number, code, text, {str(key): str(value) for key, value in details.items()}))
 
-    def _on_item(self, call: OpenCall | None, frame: Frame) -> None:
-        assert call is not None
-        body: bytes = frame[2]
+    def _on_item(self, call: OpenCall, frame: Frame) -> None:
+        body: bytes = frame[BODY_AT]
         if call.credit <= 0:
             raise ProtocolError(f"item {call.number} came without credit")
         call.credit -= 1
@@ -325,25 +310,23 @@ class Mux:
         if self._held_bytes > self.limits.held_bytes:
             text = f"more than {self.limits.held_bytes} bytes of this link's streams are unread"
             self._cancel(call, text)
-            self._events.append(Failed(call.number, ErrorCode.OVERRUN, text, {}))
+            self._events.append(e.Failed(call.number, ErrorCode.OVERRUN, text, {}))
         else:
-            self._events.append(ItemArrived(call.number, body))
+            self._events.append(e.ItemArrived(call.number, body))
 
-    def _on_credit(self, call: OpenCall | None, frame: Frame) -> None:
-        assert call is not None
-        if not 0 < frame[2] <= WINDOW_MAX or call.credit + frame[2] > call.window:
-            raise ProtocolError(f"credit {call.number} of {frame[2]} on top of {call.credit}, window {call.window}")
-        call.credit += frame[2]
-        self._events.append(Credited(call.number))
+    def _on_credit(self, call: OpenCall, frame: Frame) -> None:
+        _, _, items = frame[:3]
+        if not 0 < items <= WINDOW_MAX or call.credit + items > call.window:
+            raise ProtocolError(f"credit {call.number} of {items} on top of {call.credit}, window {call.window}")
+        call.credit += items
+        self._events.append(e.Credited(call.number))
 
-    def _on_cancel(self, call: OpenCall | None, frame: Frame) -> None:
-        assert call is not None
-        reason = frame[2] if len(frame) > 2 else ""
+    def _on_cancel(self, call: OpenCall, frame: Frame) -> None:
+        _, _, reason = (*frame, "")[:3]
         self.fail(call.number, ErrorCode.TIMEOUT, "the caller gave up")
-        self._events.append(Cancelled(call.number, reason))
+        self._events.append(e.Cancelled(call.number, reason))
 
-    def _on_end_of_cancelled(self, call: OpenCall | None, frame: Frame) -> None:
-        assert call is not None
+    def _on_end_of_cancelled(self, call: OpenCall, frame: Frame) -> None:
         self._drop_ours(call)
 
     def _ignore(self, call: OpenCall | None, frame: Frame) -> None:
@@ -382,7 +365,8 @@ class Mux:
         self._held_bytes = 0
 
 
-_Handler: TypeAlias = Callable[[Mux, "OpenCall | None", Frame], None]
+_Handler: TypeAlias = Callable[[Mux, Any, Frame], None]
+"""Gets the `OpenCall` in the states of an open call, and None in all others."""
 
 _TABLE: dict[tuple[MuxState, int], _Handler] = {
     # the connection

@@ -34,7 +34,6 @@ class AcceptedLinks:
 
     @property
     def all(self) -> Collection[Link]:
-        """Every one."""
         return self._links.values()
 
     def find(self, peer: Peer, session: str) -> Link | None:

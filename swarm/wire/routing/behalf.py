@@ -79,7 +79,6 @@ class _Veiled(Generic[T]):
     veil: Callable[[Any], Any]
 
     async def receive(self) -> T:
-        """See `Inlet`."""
         item: T = self.veil(await self.inlet.receive())
         return item
 

@@ -10,7 +10,7 @@ long, or when the peer's certificate expires by the clock port.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Protocol
 
 import trio
@@ -90,7 +90,6 @@ class Link:
         self._limits = ANONYMOUS_LIMITS if peer.role is PeerRole.ANONYMOUS and not dialler else LIMITS
         self._over = trio.Event()
         self._closed = trio.Event()
-        self._on_close: list[Callable[[], object]] = []
 
     def __str__(self) -> str:
         return f"{describe(self.peer)} at {self.remote_address}"

@@ -7,7 +7,7 @@ outlives `open_links`. Nothing here looks at messages; those go to the router.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import trio
 
@@ -18,7 +18,7 @@ from swarm.ports.network.net import DialError, Net, Transport, TransportClosed
 from swarm.wire.authorize import REPLACED, describe
 from swarm.wire.calls import RequestHandler
 from swarm.wire.connection import FLUSH_S, Connection
-from swarm.wire.mux.frames import GO_AWAY, HELLO, Frame, FrameError, Hello, decode_batch, encode_batch
+from swarm.wire.mux.frames import GO_AWAY, HELLO, KIND_AT, Frame, FrameError, Hello, decode_batch, encode_batch
 from swarm.wire.registry import Lane
 from swarm.wire.routing.accepted import AcceptedLinks
 from swarm.wire.routing.link import LANES, SINGLE, Link
@@ -64,7 +64,6 @@ class Links:
 
     @property
     def role(self) -> PeerRole:
-        """This node's role."""
         return self._role()
 
     @property
@@ -192,11 +191,8 @@ class Links:
         return link
 
     async def _turn_away(self, transport: Transport, reason: str) -> None:
-        try:
-            with trio.move_on_after(FLUSH_S):
-                await transport.send(encode_batch([(GO_AWAY, reason)]))
-        except TransportClosed:
-            pass
+        with suppress(TransportClosed), trio.move_on_after(FLUSH_S):
+            await transport.send(encode_batch([(GO_AWAY, reason)]))
         await transport.aclose()
 
     # --- running ----------------------------------------------------------------------------------------------------
@@ -224,12 +220,10 @@ class Links:
             for address in [address for address, shared in self._shared.items() if shared is link]:
                 del self._shared[address]
 
-    def close_where(self, condition: Callable[[Link], bool], reason: str) -> int:
-        """Close all links that meet `condition`, and tell the peers the reason. Returns their number."""
-        chosen = [link for link in self.all if condition(link)]
-        for link in chosen:
+    def close_where(self, condition: Callable[[Link], bool], reason: str) -> None:
+        """Close all links that meet `condition`, and tell the peers the reason."""
+        for link in [link for link in self.all if condition(link)]:
             link.close(reason)
-        return len(chosen)
 
     @property
     def owe_answers(self) -> bool:
@@ -246,7 +240,7 @@ class Links:
 
 
 def _hello_of(frames: list[Frame]) -> Hello:
-    if not frames or frames[0][0] != HELLO:
+    if not frames or frames[0][KIND_AT] != HELLO:
         raise FrameError("the first frame is another")
     return Hello(*frames[0][:4])
 

@@ -13,13 +13,11 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from swarm.runtime.errors import AskTimeout, SwarmError
-from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.runtime.ref import DEFAULT_WINDOW, Caller, Inlet
 from swarm.wire.authorize import authorize
-from swarm.wire.codec import declaration
 from swarm.wire.registry import At, WireMessage
-from swarm.wire.remote import RemoteRef
+from swarm.wire.remote import RemoteRef, declared_for
 
 if TYPE_CHECKING:
     from swarm.wire.routing.router import Router
@@ -44,7 +42,7 @@ class RoutedRef:
 
     def offer(self, message: Message) -> bool:
         """Send without waiting. False when the message could not be queued, or no call has found the leader yet."""
-        declared = self._declared(message)
+        declared = declared_for(self.name, message)
         try:
             if self._is_here(declared):
                 return self._router.actor(declared).offer(message, caller=self._caller(declared))
@@ -54,16 +52,15 @@ class RoutedRef:
 
     async def tell(self, message: Message) -> None:
         """Send, waiting for room in the mailbox, here or at the leader."""
-        declared = self._declared(message)
-        target = await self._target(declared)
-        if isinstance(target, LocalRef):
-            await target.tell(message, caller=self._caller(declared))
+        declared = declared_for(self.name, message)
+        if self._is_here(declared):
+            await self._router.actor(declared).tell(message, caller=self._caller(declared))
         else:
-            await target.tell(message)
+            await (await self._to_leader(declared)).tell(message)
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
         """The answer; see `Ref.ask`. Raises NOT_LEADER or UNAVAILABLE when the leader cannot be reached."""
-        declared = self._declared(request)
+        declared = declared_for(self.name, request)
         deadline = trio.current_time() + timeout_s
         if self._is_here(declared):
             actor = self._router.actor(declared)
@@ -75,20 +72,17 @@ class RoutedRef:
 
     def stream(self, request: Subscribe[T], *, window: int = DEFAULT_WINDOW) -> AbstractAsyncContextManager[Inlet[T]]:
         """A stream that lasts as long as its context. It fails when leadership moves away."""
-        return self._stream(self._declared(request), request, window)
+        return self._stream(declared_for(self.name, request), request, window)
 
     @asynccontextmanager
     async def _stream(self, declared: WireMessage, request: Subscribe[T], window: int) -> AsyncIterator[Inlet[T]]:
-        target = await self._target(declared)
-        if isinstance(target, LocalRef):
-            async with target.stream(request, window=window, caller=self._caller(declared)) as inlet:
-                yield inlet
+        opening: AbstractAsyncContextManager[Inlet[T]]
+        if self._is_here(declared):
+            opening = self._router.actor(declared).stream(request, window=window, caller=self._caller(declared))
         else:
-            async with target.stream(request, window=window) as inlet:
-                yield inlet
-
-    async def _target(self, declared: WireMessage) -> LocalRef | RemoteRef:
-        return self._router.actor(declared) if self._is_here(declared) else await self._to_leader(declared)
+            opening = (await self._to_leader(declared)).stream(request, window=window)
+        async with opening as inlet:
+            yield inlet
 
     async def _to_leader(self, declared: WireMessage) -> RemoteRef:
         link = await self._router.leader_link(declared)
@@ -102,9 +96,3 @@ class RoutedRef:
         me = self._router.me
         peer = authorize(declared, me, None, me.cluster_id, self._router.removed)
         return Caller(peer.node_id, peer.role.value, peer.cluster_id)
-
-    def _declared(self, message: object) -> WireMessage:
-        declared = declaration(message)
-        if declared.to != self.name:
-            raise TypeError(f"{declared.tag} is for the actor {declared.to!r}, not for {self.name!r}")
-        return declared

@@ -17,6 +17,7 @@ from swarm.wire.mux import frames as f
 from swarm.wire.mux import mux as m
 from swarm.wire.mux.state import MuxClosed, MuxLimits, MuxState, ProtocolError, TooManyCalls
 from tests.examples import examples
+from tests.wire.linked import calls_of
 
 KINDS = {name: number for number, name in enumerate(f.CALL_NAMES)}
 SMALL = MuxLimits(calls=3, held_bytes=100, outbox_bytes=200, outbox_bytes_max=500)
@@ -45,7 +46,7 @@ class Pair:
             return self._receive(side, [tuple(eval(arguments[0], vars(f)))])  # a scenario's own literal
         if verb == "status":
             room = "" if mux.has_room else ", no room"
-            return [f"{side}: {mux.state.value}, {mux.open_calls} open, {mux.outbox_bytes} to send{room}"]
+            return [f"{side}: {mux.state.value}, {calls_of(mux)} open, {mux.outbox_bytes} to send{room}"]
         return _result(side, lambda: _operate(mux, verb, arguments))
 
     def _receive(self, side: str, frames: list[f.Frame]) -> list[str]:
@@ -270,7 +271,7 @@ class TwoSides(RuleBasedStateMachine):
         assert not self.asking
         assert self.offers == {True: 0, False: 0}
         for mux in self.mux.values():
-            assert mux.open_calls == 0
+            assert calls_of(mux) == 0
             assert mux._held_bytes == 0
             assert mux.outbox_bytes == 0
 

@@ -29,6 +29,7 @@ from swarm.wire.messages.raft import RaftMessages
 from swarm.wire.routing.forwarding import NoLeader
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import open_links
+from tests.wire.linked import open_calls
 from tests.wire.nodes import CLUSTER, Node, open_node
 
 Clock: TypeAlias = trio.testing.MockClock
@@ -174,7 +175,7 @@ async def test_giving_up_reaches_the_leader(autojump_clock: Clock) -> None:
         assert nodes.actor.gone == 2
         for node in (nodes.leader, nodes.follower):
             for link in node.links.all:
-                assert sum(connection.mux.open_calls for connection in link.connections.values()) == 0
+                assert open_calls(link) == 0
 
 
 async def test_one_hop_at_most(autojump_clock: Clock) -> None:
