@@ -7,8 +7,7 @@ from typing import NoReturn
 
 import trio
 
-from swarm.http.exchange import Exchange, Owed
-from swarm.http.limits import Limits
+from swarm.http.exchange import Exchange, Limits, Owed
 from swarm.http.values import Answer, Handler, HttpRequest, Refusal, refusal_response
 
 log = logging.getLogger(__name__)

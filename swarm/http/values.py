@@ -88,7 +88,7 @@ class HttpRequest:
 
 @frozen
 class Response:
-    """An answer. Its length, `Date` and `HijackedConnection` are added by the server."""
+    """An answer. Its length, `Date` and `Connection` are added by the server."""
 
     status: int = 200
     headers: Headers = ()

@@ -22,8 +22,7 @@ from swarm.docker_api.files import read_file
 from swarm.docker_api.filters import read_any_filters
 from swarm.docker_api.network_json import read_network
 from swarm.docker_api.node_json import read_node
-from swarm.http.exchange import Exchange, Owed
-from swarm.http.limits import Limits
+from swarm.http.exchange import Exchange, Limits, Owed
 from swarm.http.values import Answer, HttpRequest, Refusal, Response
 from swarm.model.ids import ClusterId, RaftId
 from swarm.model.objects import Cluster

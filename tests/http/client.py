@@ -10,7 +10,7 @@ import trio
 import trio.testing
 from attrs import frozen
 
-from swarm.http.limits import Limits
+from swarm.http.exchange import Limits
 from swarm.http.server import Server
 from swarm.http.values import Handler
 

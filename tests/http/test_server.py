@@ -13,7 +13,7 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from swarm.http.limits import Limits
+from swarm.http.exchange import Limits
 from swarm.http.server import Server
 from swarm.http.values import (
     Answer,

@@ -12,8 +12,7 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.dispatcher.secret_drivers import ANSWER_S, dial_driver, question
-from swarm.http.exchange import Exchange, Owed
-from swarm.http.limits import Limits
+from swarm.http.exchange import Exchange, Limits, Owed
 from swarm.http.values import HttpRequest, Response
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber, RevisionNumber

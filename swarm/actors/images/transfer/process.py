@@ -35,7 +35,7 @@ from swarm.actors.images.transfer.volume_data import PREFIX, Turns, VolumeCopies
 from swarm.ca.certificates import CertificateError
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
-from swarm.http.limits import Limits
+from swarm.http.exchange import Limits
 from swarm.http.server import Server
 from swarm.http.values import Answer, HttpRequest
 from swarm.ports.clock import SystemClock

@@ -16,7 +16,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any
 
 from swarm.actors.images.transfer.engine import Login
-from swarm.http.limits import Limits
+from swarm.http.exchange import Limits
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.blobs import Blob, BlobBroken, Blobs, Upload
