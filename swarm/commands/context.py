@@ -36,8 +36,6 @@ CONFLICT_RETRIES = 5
 
 
 class ExitCode(IntEnum):
-    """The command's exit codes."""
-
     DONE = 0
     FAILED = 1
     USAGE = 2
@@ -68,7 +66,6 @@ class Context:
 
     @property
     def json(self) -> bool:
-        """Whether objects are printed as JSON."""
         return self.format == "json"
 
     @property
@@ -231,7 +228,6 @@ def _hint_at_roots_node(error: SwarmError) -> str:
 
 
 def exit_of(error: SwarmError) -> ExitCode:
-    """The exit code of a refusal."""
     if "locked" in error.details:
         return ExitCode.LOCKED
     return ExitCode.UNREACHABLE if error.code in _UNREACHABLE else ExitCode.FAILED
@@ -251,7 +247,6 @@ def stop(text: str, code: ExitCode = ExitCode.FAILED, hint: str = "") -> NoRetur
 
 
 def usage(error: Exception | str) -> NoReturn:
-    """End the command with a usage error."""
     stop(str(error), ExitCode.USAGE)
 
 

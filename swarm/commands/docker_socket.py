@@ -48,10 +48,10 @@ def serve(path: str | None, command: Sequence[str]) -> None:
         stop(text, ExitCode.FAILED, hint)
     with failing_if_refused():
         login = logins.load(context)
-    told = f"Docker's API of {context}, with the rights of {login.user}; Ctrl-C ends it"
+    greeting = f"Docker's API of {context}, with the rights of {login.user}; Ctrl-C ends it"
     try:
         with _place(path, context, has_command=bool(command)) as place:
-            code = trio.run(_serve, SCHEME + context, place, command, told)
+            code = trio.run(_serve, SCHEME + context, place, command, greeting)
     except DialError as error:
         fail(SwarmError(ErrorCode.PRECONDITION, str(error)))
     except KeyboardInterrupt:
@@ -70,7 +70,7 @@ def _place(path: str | None, context: str, *, has_command: bool) -> Iterator[str
         yield path or usual
 
 
-async def _serve(cluster: str, path: str, command: Sequence[str], told: str) -> int:
+async def _serve(cluster: str, path: str, command: Sequence[str], greeting: str) -> int:
     async with listen_local(path, option="--path") as listener:
         host = f"unix://{path}"
         async with trio.open_nursery() as nursery:
@@ -78,7 +78,7 @@ async def _serve(cluster: str, path: str, command: Sequence[str], told: str) -> 
             if command:
                 code = await _run(command, host)
             else:
-                output.note(told)
+                output.note(greeting)
                 output.print_lines([f"export DOCKER_HOST={host}"])
                 with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
                     await anext(signals)

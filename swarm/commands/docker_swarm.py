@@ -14,7 +14,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 TIMEOUT_S = 30
 STOP_S_MAX = 60.0
 """Seconds that tasks may take to stop beyond their grace period."""
-LOOK_S = 0.2
+POLL_S = 0.2
 NOWHERE = "node.id==none"
 """A constraint that no node meets. It stops a global service, which has no number of replicas."""
 
@@ -56,7 +56,7 @@ class OldSwarm:
             while any(map(is_live, client.tasks({"service": id}))):
                 if monotonic_seconds() > until_s:
                     raise SwarmError(ErrorCode.TIMEOUT, f"its tasks there have not stopped after {s_max:g} s")
-                pause(LOOK_S)
+                pause(POLL_S)
 
     def _update(self, id: str, changes: dict[str, Any]) -> None:
         with self._connected() as client:

@@ -55,7 +55,7 @@ def run(context: Context, kind: str, who: str, lasts: str | None, is_sure: bool)
     with asking(ports):
         report = _followed(context, context.ask(StartDrill(target.id, seconds)), seconds, name)
     found = {"report": report, "ports": [_facts(port) for port in ports]}
-    context.show(found, [name], lambda: output.print_lines(_told(report, ports)))
+    context.show(found, [name], lambda: output.print_lines(_lines(report, ports)))
 
 
 def _target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind: str, who: str) -> Node:
@@ -116,7 +116,7 @@ def _followed(context: Context, id: str, seconds: float, name: str) -> DrillRepo
             return report
 
 
-def _told(report: DrillReport, ports: Sequence[Asked]) -> Iterator[str]:
+def _lines(report: DrillReport, ports: Sequence[Asked]) -> Iterator[str]:
     yield f"{report.node} stood still for {report.stood_still_s:.0f} s."
     yield f"Without a leader: {report.leaderless_s:.1f} s."
     noticed = "not noticed" if report.noticed_s is None else f"noticed after {report.noticed_s:.1f} s"

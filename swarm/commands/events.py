@@ -44,8 +44,6 @@ VALUES: Mapping[str, type[StrEnum]] = {"type": Subject, "action": Action}
 
 @frozen
 class EventsQuery:
-    """The options that were given."""
-
     since: str | None = None
     until: str | None = None
     after: str | None = None

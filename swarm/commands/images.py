@@ -28,12 +28,11 @@ from swarm.wire.messages.images import (
 
 LOADED = "Loaded image: "
 """What the engine says before the name of each image that it has loaded."""
-LOOK_S = 0.5
-"""Between two looks at who has an image."""
+POLL_S = 0.5
+"""Between two questions who has an image."""
 
 
 def list_images(context: Context) -> None:
-    """List all images."""
     views = context.ask(ListImages())
     listing.show(context, views, IMAGES)
 
@@ -53,7 +52,7 @@ IMAGES = Listing[ImageView](
 
 def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: Wait) -> None:
     """Offer images of this machine, and wait until the nodes have them."""
-    offered = {offer(context, image, is_told=False).digest: image for image in images}
+    offered = {offer(context, image, with_note=False).digest: image for image in images}
     wanted = {digest: context.ask(SpreadImage(digest, tuple(nodes))) for digest in offered}
     context.show([*offered], offered)
     output.deliver()
@@ -119,7 +118,7 @@ def _wait_for(context: Context, images: dict[str, str], wanted: dict[str, tuple[
                 output.note(f"error: {text}")
             names = ", ".join(sorted({name for each in missing.values() for name in each}))
             stop(f"not all images are on {names}", ExitCode.FAILED if troubles else ExitCode.NOT_CONVERGED)
-        pause(LOOK_S)
+        pause(POLL_S)
 
 
 def _nodes(found: dict[str, ImageView], digest: str) -> Iterable[str]:

@@ -86,7 +86,7 @@ class _Import:
             **{kind.value: {view.name.casefold() for view in context.ask(ListFiles(kind))} for kind in FileKind},
         }
         self._nodes = {view.node.description.hostname for view in context.ask(ListNodes())}
-        self._told: set[tuple[str, str]] = set()
+        self._listed: set[tuple[str, str]] = set()
 
     def run(self, services: Sequence[Moved | Unmoved]) -> Iterator[ImportResult]:
         """Each service's networks, configs and secrets, then the service. Those with data come first, since others
@@ -183,8 +183,8 @@ class _Import:
         return ""
 
     def _is_news(self, kind: str, name: str) -> bool:
-        is_news = (kind, name) not in self._told
-        self._told.add((kind, name))
+        is_news = (kind, name) not in self._listed
+        self._listed.add((kind, name))
         return is_news
 
     def _create(self, kind: str, name: str, request: Any, note: str = "") -> Iterator[ImportResult]:

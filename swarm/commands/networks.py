@@ -36,7 +36,6 @@ def create(
     is_attachable: bool = False,
     has_ipv6: bool = False,
 ) -> None:
-    """Create a network."""
     if "" in subnets:
         usage("--subnet is empty: write --subnet 10.8.0.0/16, or leave it out for a free one")
     with checking_usage():
@@ -45,8 +44,7 @@ def create(
         subnet, subnet_ipv6 = by_family(subnets)
     request = CreateNetwork(name, subnet, wanted, is_internal, mtu, is_encrypted, is_attachable, has_ipv6, subnet_ipv6)
     created = context.ask(request)
-    for warning in created.warnings:
-        output.note(f"warning: {warning}")
+    output.warn(created.warnings)
     context.show(created.network, [created.network.name])
 
 
@@ -66,7 +64,6 @@ def remove(context: Context, names: Sequence[str]) -> None:
 
 
 def list_networks(context: Context, stale: bool, now: float) -> None:
-    """List all networks."""
     views = context.ask(ListNetworks(stale=stale))
 
     def row(view: NetworkView) -> tuple[str, ...]:
@@ -109,7 +106,7 @@ def _fields(details: NetworkDetails) -> Iterable[tuple[str, str]]:
     always = "; nodes without WireGuard run none of its tasks" if network.is_encrypted else ""
     yield "Encryption", details.encryption + always
     yield "Port", f"{network.port}/udp between nodes" if network.port else ""
-    yield "Labels", ", ".join(f"{key}={value}" for key, value in network.labels.items())
+    yield "Labels", ", ".join(listing.labels(network.labels))
     yield "Created", output.time(network.created_at)
     for service in details.services:
         yield "Service", _service_text(service)

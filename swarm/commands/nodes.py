@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+import typer
 from attrs import evolve
 
 from swarm.actors.control.tables import NODES_HEADER, manager_text, node_notes, node_row
 from swarm.commands import listing, output, parse
 from swarm.commands.context import Context, checking_usage, stop, typed_choice, usage
 from swarm.commands.listing import Listing
-from swarm.commands.services.task_table import print_tasks
+from swarm.commands.services.tasks import print_tasks
 from swarm.commands.volumes import with_copies
 from swarm.model.constraints import label_problem
 from swarm.model.objects import Node
 from swarm.model.powers import refusals
 from swarm.model.specs import NodeSpec
-from swarm.model.states import Availability, Role
+from swarm.model.states import Availability, NodeState, Role
 from swarm.plan.nodes.offers import lacking
 from swarm.wire.messages.control import (
+    FenceNode,
     GetNode,
     ListNodes,
     ListTasks,
@@ -84,7 +87,7 @@ def _fields(view: NodeView, now: float) -> Iterable[tuple[str, str]]:
     description = node.description
     yield "ID", node.id
     yield "Hostname", description.hostname
-    yield "Labels", ", ".join(f"{key}={value}" for key, value in node.spec.labels.items())
+    yield "Labels", ", ".join(listing.labels(node.spec.labels))
     yield "Role", node.role.name.lower()
     yield "Availability", node.spec.availability.name.lower()
     since = output.age(now, node.status.since)
@@ -104,7 +107,11 @@ def _fields(view: NodeView, now: float) -> Iterable[tuple[str, str]]:
     yield "Runs", ", ".join(description.executors)
     yield "Takes no tasks with", "; ".join(f"{what}: {why}" for what, why in lacking(description))
     yield "Engine", description.engine_version
-    yield "Engine labels", ", ".join(f"{key}={value}" for key, value in description.engine_labels.items())
+    yield "Engine labels", ", ".join(listing.labels(description.engine_labels))
+
+
+def _name(node: Node) -> str:
+    return node.description.hostname or node.id
 
 
 def _self(context: Context, name: str) -> str:
@@ -165,8 +172,7 @@ def _ids_of(context: Context, names: Sequence[str]) -> list[str]:
 
 def _show_written(context: Context, objects: Sequence[Any], nodes: Sequence[Node]) -> None:
     if objects:
-        names = [node.description.hostname or node.id for node in nodes]
-        context.show(objects, [node.id for node in nodes], lambda: output.print_lines(names))
+        context.show(objects, [node.id for node in nodes], lambda: output.print_lines(map(_name, nodes)))
         output.deliver()  # what was written is printed before the wait
 
 
@@ -205,8 +211,7 @@ def update(
         )
 
     node = change(context, name, changed)
-    shown = node.node.description.hostname or node.node.id
-    context.show(node, [node.node.id], lambda: output.print_lines([shown]))
+    context.show(node, [node.node.id], lambda: output.print_lines([_name(node.node)]))
 
 
 def tell_label_problems(labels: Mapping[str, str]) -> None:
@@ -245,3 +250,18 @@ def rotate_keys(context: Context, names: Sequence[str]) -> None:
     """Have nodes replace the keys of their encrypted tunnels; all nodes when none is named."""
     nodes = context.ask(RotateTunnelKeys(tuple(_ids_of(context, names))))
     _show_written(context, nodes, nodes)
+
+
+def fence(context: Context, name: str, is_sure: bool, now: float) -> None:
+    """Ask whether the machine is off, and tell the cluster."""
+    node = context.ask(GetNode(name)).node
+    host = _name(node)
+    if not is_sure and node.status.state is NodeState.DOWN:
+        if not sys.stdin.isatty():
+            usage(f"is {host} off? --yes says so without a question")
+        for text in with_copies(context, node.id, now):
+            output.note(f"its data: {text}")
+        if not typer.confirm(f"If {host} still runs, its tasks would run twice. Is the machine off?", err=True):
+            stop("nothing was changed")
+    node = context.ask(FenceNode(node.id))
+    context.show(node, [node.id], lambda: output.print_lines([f"{host} is off: what ran there may start elsewhere"]))

@@ -98,7 +98,6 @@ def write_bytes(data: bytes, *, to_stderr: bool = False) -> None:
 
 
 def is_terminal(stderr: bool) -> bool:
-    """Whether stdout, or stderr, is a terminal."""
     return (sys.stderr if stderr else sys.stdout).isatty()
 
 
@@ -122,13 +121,17 @@ def deliver() -> bool:
 
 
 def print_json(value: Any) -> None:
-    """Print one JSON document."""
     write(json.dumps(to_json(value), indent=2, ensure_ascii=False) + "\n")
 
 
 def json_line(value: Any) -> str:
     """One JSON document on one line, for documents that follow each other."""
     return json.dumps(to_json(value), ensure_ascii=False) + "\n"
+
+
+def warn(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        note(f"warning: {warning}")
 
 
 def counted(count: int, noun: str) -> str:

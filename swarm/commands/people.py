@@ -49,8 +49,6 @@ def invite(context: Context, name: str, revoke: bool, expires: str) -> None:
 
 
 def list_people(context: Context, now: float) -> None:
-    """List the users."""
-
     def row(person: PersonView) -> tuple[str, ...]:
         waits = "not logged in yet" if person.is_invited else ""
         return (

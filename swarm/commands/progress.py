@@ -99,7 +99,7 @@ class Display:
         self._printed = ""
         """The last line that was printed without a terminal."""
         self._said: set[str] = set()
-        self._began_s = self._told_s = clock()
+        self._began_s = self._printed_at_s = clock()
 
     def show(self, text: str) -> None:
         """Replace the line. Without a terminal, print it only if it differs from earlier ones in more than a countdown
@@ -119,11 +119,11 @@ class Display:
     def remind(self) -> None:
         """Without a terminal, repeat the last line once nothing was printed for `REMIND_S`."""
         now_s = self._clock()
-        if self._last and not self._terminal and now_s - self._told_s >= REMIND_S:
+        if self._last and not self._terminal and now_s - self._printed_at_s >= REMIND_S:
             self._tell(f"{self._last} (after {now_s - self._began_s:.0f} s)")
 
     def _tell(self, line: str) -> None:
-        self._told_s = self._clock()
+        self._printed_at_s = self._clock()
         self._printed = self._last
         output.tell(f"{line}\n")
 
@@ -209,8 +209,7 @@ def _follow(context: Context, service: Service, wait: Wait, removal: bool) -> No
             interrupted(f"the removal of {name} continues", f"{tasks} shows what still has to stop")
         interrupted(f"the change of {name} continues", f"swarm svc ps {name} shows its progress")
     display.end()
-    for note in last.notes if last is not None else ():
-        output.note(f"warning: {note}")
+    output.warn(last.notes if last is not None else ())
     if last is not None and last.removed and not removal:
         stop(f"{name} was removed in the meantime", ExitCode.FAILED)
 
@@ -286,10 +285,10 @@ def _service_line(name: str, progress: ServiceProgress, removal: bool) -> str:
     counts = f"{progress.running}/{progress.desired}" if progress.desired else ""
     if progress.converged and counts:
         return f"{name}: {progress.text}" + (" and stable" if progress.text.endswith("running") else "")
-    told = not counts or progress.text.startswith(f"{progress.running} of {progress.desired} ")
-    is_told = progress.last_error in progress.text  # always true for an empty one
-    failure = "" if is_told else f"the last one {progress.last_error}"
-    parts = ["" if told else counts, progress.text, *progress.blocked[:2], failure]
+    has_counts = not counts or progress.text.startswith(f"{progress.running} of {progress.desired} ")
+    has_error = progress.last_error in progress.text  # always true for an empty one
+    failure = "" if has_error else f"the last one {progress.last_error}"
+    parts = ["" if has_counts else counts, progress.text, *progress.blocked[:2], failure]
     return f"{name}: " + ", ".join(part for part in parts if part)
 
 
@@ -315,9 +314,9 @@ def wait_for_drain(context: Context, node: Node, wait: Wait) -> None:
     display.end()
 
 
-def interrupted(what_goes_on: str, how_to_look: str) -> NoReturn:
+def interrupted(what_goes_on: str, how_to_follow: str) -> NoReturn:
     """End the command after Ctrl-C, which is not an error and undoes nothing."""
-    output.note(f"no longer waiting: {what_goes_on}; {how_to_look}")
+    output.note(f"no longer waiting: {what_goes_on}; {how_to_follow}")
     raise SystemExit(int(ExitCode.NOT_CONVERGED))
 
 

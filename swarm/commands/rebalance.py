@@ -15,7 +15,7 @@ from swarm.ports.clock import monotonic_seconds, pause
 from swarm.wire.messages.control import GetService, GetTask, ListTasks
 from swarm.wire.messages.rebalance import BeginMove, CallOffMove, PlanMoves
 
-LOOK_S = 0.5
+POLL_S = 0.5
 MOVE_S_MAX = 600.0
 """Seconds for one task. Pulling a large image takes minutes."""
 NOTHING = "every task is where the scheduler would place it"
@@ -69,4 +69,4 @@ def _follow(context: Context, move: Move, wait: Wait) -> None:
                 f"{move.task_name} stays on {move.source}: {why}",
                 ExitCode.NOT_CONVERGED if is_late else ExitCode.FAILED,
             )
-        pause(LOOK_S)
+        pause(POLL_S)

@@ -88,7 +88,6 @@ def _check(host: str, username: str, password: str) -> None:
 
 
 def logout(context: Context, typed: str) -> None:
-    """Remove a login."""
     host = _host(typed)
     try:
         context.ask_quietly(RemoveFiles(FileKind.SECRET, (secret_name(host),)), ASK_S)
@@ -100,7 +99,6 @@ def logout(context: Context, typed: str) -> None:
 
 
 def list_logins(context: Context, now: float) -> None:
-    """List all logins."""
     views = [view for view in context.ask(ListFiles(FileKind.SECRET)) if LABEL in view.labels]
 
     def row(view: FileView) -> tuple[str, ...]:

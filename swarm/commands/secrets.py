@@ -17,6 +17,7 @@ from swarm.commands.context import Context, ExitCode, checking_usage, stop, usag
 from swarm.commands.listing import Listing
 from swarm.commands.parse import key_value
 from swarm.commands.progress import Wait, wait_for_services
+from swarm.commands.reading import why_unreadable
 from swarm.model.ids import FileNumber
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX
 from swarm.model.specs import NEWEST
@@ -112,8 +113,7 @@ def _content(kind: FileKind, name: str, file: str) -> bytes:
             with Path(file).open("rb") as opened:
                 data = opened.read(most + 1)
         except (OSError, ValueError) as error:
-            why = getattr(error, "strerror", None) or str(error)
-            stop(f"{file}: {why}", ExitCode.USAGE, "FILE is a path, or - for standard input")
+            stop(f"{file}: {why_unreadable(error)}", ExitCode.USAGE, "FILE is a path, or - for standard input")
     if len(data) > most:
         usage(f"{kind.value} {name} would have more than {most} bytes, which is the most that is allowed")
     warn_of_new_line(kind, name, data)
@@ -163,8 +163,8 @@ def users(view: FileView) -> str:
 
 def _user(user: FileUser) -> str:
     notes = ["" if user.is_current else f"version {user.number}", "update unfinished" if user.is_updating else ""]
-    told = ", ".join(filter(None, notes))
-    return f"{user.service} ({told})" if told else user.service
+    text = ", ".join(filter(None, notes))
+    return f"{user.service} ({text})" if text else user.service
 
 
 def inspect(context: Context, kind: FileKind, names: Sequence[str]) -> None:
@@ -180,7 +180,7 @@ def _fields(view: FileView) -> Iterable[tuple[str, str]]:
     yield "Template", view.template
     yield "Driver", view.driver
     yield "Size", "" if view.driver else output.size(view.size_bytes)
-    yield "Labels", ", ".join(f"{key}={value}" for key, value in view.labels.items())
+    yield "Labels", ", ".join(listing.labels(view.labels))
     yield "Created", output.time(view.created_at)
     yield "Updated", output.time(view.updated_at)
     yield "Services", users(view)

@@ -138,9 +138,9 @@ def without_middle(text: str, length: int) -> str:
 
 def _room() -> int:
     """The terminal's width, as `shutil.get_terminal_size` finds it, which takes several times as long to import."""
-    told = os.environ.get("COLUMNS", "")
-    if told.isdecimal() and int(told) > 0:
-        return int(told)
+    given = os.environ.get("COLUMNS", "")
+    if given.isdecimal() and int(given) > 0:
+        return int(given)
     try:
         return os.get_terminal_size(sys.stdout.fileno()).columns or ROOM_DEFAULT
     except (OSError, ValueError):

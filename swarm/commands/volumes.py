@@ -23,14 +23,13 @@ from swarm.wire.messages.volumes import (
     VolumeView,
 )
 
-LOOK_S = 0.5
-"""Between two looks at a move."""
+POLL_S = 0.5
+"""Between two questions how far a move is."""
 STUCK_S = 30.0
 """A copy that fails after so long is shown in the list. Its first try may come before the other node has heard of it."""
 
 
 def list_volumes(context: Context, stale: bool, now: float) -> None:
-    """List all volumes."""
     views = context.ask(ListVolumes(stale=stale))
 
     def row(view: VolumeView) -> tuple[str, ...]:
@@ -79,7 +78,6 @@ KEYS: dict[str, Callable[[VolumeView], Iterable[str]]] = {
 
 
 def inspect(context: Context, names: Sequence[str], now: float) -> None:
-    """Show everything about volumes."""
     views = [context.ask(InspectVolume(name)) for name in names]
     fields = partial(_fields, now=now)
     context.show(views, map(_name, views), lambda: output.print_sections(map(fields, views)))
@@ -155,7 +153,7 @@ def move(context: Context, name: str, node: str, wait: Wait) -> None:
             said = view.move
         if wait.left_s() == 0:
             stop(f"{name} still moves {view.move}", ExitCode.NOT_CONVERGED, f"swarm volume inspect {name} shows it")
-        pause(LOOK_S)
+        pause(POLL_S)
         view = context.ask(InspectVolume(name))
     context.show(view, [name], lambda: output.print_lines([f"{name} is on {', '.join(view.homes)}"]))
 

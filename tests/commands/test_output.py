@@ -7,7 +7,7 @@ from attrs import evolve
 
 from swarm.commands.context import Context
 from swarm.commands.output import fitted, note, print_fields, print_table, to_json
-from swarm.commands.services.task_table import print_tasks, state_text
+from swarm.commands.services.tasks import print_tasks, state_text
 from swarm.model.ids import Instant, NodeId, RaftId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import ManagerStatus, Task, TaskStatus
 from swarm.model.states import TaskState

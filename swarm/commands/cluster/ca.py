@@ -63,14 +63,14 @@ def _wait(context: Context, wait: Wait) -> RootView:
     except TimeoutError:
         display.end()
         why = "" if last is None or last.rotation is None else f": {progress(last.rotation)}"
-        stop(f"the root was not replaced within {wait.timeout_s:g} s{why}", ExitCode.NOT_CONVERGED, _HOW_TO_LOOK)
+        stop(f"the root was not replaced within {wait.timeout_s:g} s{why}", ExitCode.NOT_CONVERGED, _HOW_TO_FOLLOW)
     except KeyboardInterrupt:
         display.end()
-        interrupted("the replacement of the root continues", _HOW_TO_LOOK)
+        interrupted("the replacement of the root continues", _HOW_TO_FOLLOW)
     raise AssertionError("the stream ends with the replacement")
 
 
-_HOW_TO_LOOK = "swarm ca show tells which nodes are missing"
+_HOW_TO_FOLLOW = "swarm ca show tells which nodes are missing"
 
 
 def progress(rotation: RotationView) -> str:

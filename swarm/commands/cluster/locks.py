@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 READY = "ready"
 READY_S = 15.0
 """Seconds that `swarm unlock` waits for the manager. Without a majority it could wait for ever."""
-LOOK_S = 0.2
+POLL_S = 0.2
 KEEP_THE_KEY = (
     "managers are locked: each waits for the unlock key after a restart. `swarm unlock-key{}` shows the key. Keep it outside "
     "the cluster, since no manager opens without it"
@@ -86,12 +86,12 @@ def _state_when_started(context: Context) -> str:
     state, end = "its daemon does not answer, and its log says why", monotonic_seconds() + READY_S
     while monotonic_seconds() < end:
         try:
-            status = context.ask_quietly(GetNodeStatus(), LOOK_S * 10)
+            status = context.ask_quietly(GetNodeStatus(), POLL_S * 10)
         except SwarmError:  # its socket is opened anew
             pass
         else:
             state = state if status.is_locked else status.state
             if state == READY:
                 break
-        pause(LOOK_S)
+        pause(POLL_S)
     return state

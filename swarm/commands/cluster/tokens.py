@@ -54,7 +54,6 @@ def _print_instructions(role: Role, token: str, address: str) -> None:
 
 
 def list_tokens(context: Context, now: float) -> None:
-    """List the limited tokens."""
     header = ("ID", "ROLE", "USES LEFT", "CREATED", "EXPIRES")
     rows = partial(map, partial(_row, now))
     keys = {"id": lambda view: [view.id], "role": lambda view: [view.role.name.lower()]}

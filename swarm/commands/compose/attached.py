@@ -81,7 +81,6 @@ _SELINUX = ("z", "Z")
 
 
 def mounts(place: Place, scope: ComposeScope) -> tuple[Mount, ...]:
-    """The mounts of a service."""
     found = [_long_mount(it, scope) if isinstance(it.value, dict) else _short_mount(it, scope) for it in place.items()]
     return tuple([mount for mount in found if mount is not None])
 
@@ -251,11 +250,7 @@ DEFAULT_NETWORK = "default"
 
 def networks(place: Place, service: str, scope: ComposeScope) -> tuple[tuple[NetworkUse, ...], bool]:
     """The networks of a service, where others find it by its key, and whether it uses its machine's own instead."""
-    if isinstance(place.value, list):
-        named = {item.text(): evolve(item, value=None) for item in place.items()}
-    else:
-        named = place.entries()
-    named = named or {DEFAULT_NETWORK: evolve(place, value=None)}
+    named = place.named() or {DEFAULT_NETWORK: evolve(place, value=None)}
     found = []
     for key, item in named.items():
         aliases = item.fields("services.NAME.networks.NETWORK")["aliases"].texts() if item.value is not None else ()

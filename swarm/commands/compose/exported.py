@@ -62,7 +62,6 @@ _Dumper.add_representer(_Octal, lambda dumper, mode: dumper.represent_scalar("ta
 
 
 def to_text(tree: Tree) -> str:
-    """The file's text."""
     return yaml.dump(tree, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100)
 
 
@@ -86,6 +85,11 @@ def _short(stack: str, name: str) -> str:
     return name.removeprefix(f"{stack}_")
 
 
+def _own(labels: Mapping[str, str]) -> Tree:
+    """Without the label that a deploy adds."""
+    return {key: value for key, value in labels.items() if key != STACK_LABEL}
+
+
 def _said(tree: Mapping[str, Any]) -> Tree:
     """Without keys that say nothing. False and 0 stay where they were put on purpose."""
     return {key: value for key, value in tree.items() if value is not None and value not in ("", [], {}, ())}
@@ -103,8 +107,7 @@ def _escaped(value: Any) -> Any:
 def _network(stack: str, name: str, network: Network | None) -> Tree:
     if network is None or network.labels.get(STACK_LABEL) != stack:
         return {"external": True, "name": name}
-    labels = {key: value for key, value in network.labels.items() if key != STACK_LABEL}
-    return {"driver": "overlay", **_said({"labels": labels, "internal": network.is_internal or None})}
+    return {"driver": "overlay", **_said({"labels": _own(network.labels), "internal": network.is_internal or None})}
 
 
 def _named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
@@ -117,13 +120,12 @@ def _volume(mount: Mount) -> Tree:
     """The name is that of the volume with its data."""
     if EXTERNAL in mount.options or mount.type is MountType.CLUSTER:
         return {"external": True, "name": mount.source}
-    labels = {key: value for key, value in mount.labels.items() if key != STACK_LABEL}
     return _said(
         {
             "name": mount.source,
             "driver": mount.driver,
             "driver_opts": mount.driver_options,
-            "labels": labels,
+            "labels": _own(mount.labels),
             "x-home": "any" if ANYWHERE in mount.options else "",
         }
     )
@@ -133,7 +135,6 @@ def _service(stack: str, spec: ServiceSpec) -> Tree:
     container, task = spec.task.runtime, spec.task
     if not isinstance(container, ContainerSpec):
         raise ValueError(f"service {spec.name} runs no container: Compose files have no other services")
-    labels = {key: value for key, value in container.labels.items() if key != STACK_LABEL}
     is_on_host = container.network is NetworkMode.HOST
     own = _short(stack, spec.name)  # whoever deploys the file adds this alias
     networks = {
@@ -151,7 +152,7 @@ def _service(stack: str, spec: ServiceSpec) -> Tree:
             "user": container.user,
             "group_add": container.groups,
             "hostname": container.hostname,
-            "labels": labels,
+            "labels": _own(container.labels),
             "volumes": [_mount(mount) for mount in container.mounts],
             "stop_signal": container.stop_signal,
             "stop_grace_period": _time(container.stop_grace_s),

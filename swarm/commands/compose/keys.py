@@ -6,7 +6,6 @@ silently. Keys that begin with `x-` are the user's own; a service or label may h
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from enum import StrEnum
 
 from attrs import frozen
@@ -157,22 +156,20 @@ SECTIONS: dict[str, Section] = {
     "services.NAME.x-schedule": _works(
         "overlap deadline paused", times="[when it runs](#schedules)", time_zone="`UTC` unless it is given"
     ),
-    "services.NAME.deploy": {
-        **_works(
-            "replicas labels placement resources restart_policy update_config rollback_config",
-            mode="`replicated`, `global`, `replicated-job`, `global-job`",
-            endpoint_mode="`vip` for new services; [`svc update --endpoint-mode`](networks.md#names) changes others",
-        ),
-    },
+    "services.NAME.deploy": _works(
+        "replicas labels placement resources restart_policy update_config rollback_config",
+        mode="`replicated`, `global`, `replicated-job`, `global-job`",
+        endpoint_mode="`vip` for new services; [`svc update --endpoint-mode`](networks.md#names) changes others",
+    ),
     "services.NAME.deploy.placement": _works("constraints preferences max_replicas_per_node"),
     "services.NAME.deploy.placement.preferences[]": _works(
         "", spread="a label; tasks are spread over `node.id` anyway"
     ),
     "services.NAME.deploy.resources": _works("limits reservations"),
     "services.NAME.deploy.resources.limits": _works("cpus memory pids"),
-    "services.NAME.deploy.resources.reservations": {
-        **_works("cpus memory generic_resources", devices="GPUs, which each task reserves"),
-    },
+    "services.NAME.deploy.resources.reservations": _works(
+        "cpus memory generic_resources", devices="GPUs, which each task reserves"
+    ),
     "services.NAME.deploy.resources.reservations.devices[]": {
         **_works("capabilities count device_ids"),
         **_all(Fate.IGNORED, driver="the engine finds it"),
@@ -183,12 +180,10 @@ SECTIONS: dict[str, Section] = {
     "services.NAME.deploy.restart_policy": _works("condition delay max_attempts window"),
     "services.NAME.deploy.update_config": _works("parallelism delay failure_action monitor max_failure_ratio order"),
     "services.NAME.deploy.rollback_config": _works("parallelism delay failure_action monitor max_failure_ratio order"),
-    "services.NAME.healthcheck": {
-        **_works(
-            "test interval timeout retries start_period disable",
-            start_interval="for containers, an engine of version 25 or newer",
-        ),
-    },
+    "services.NAME.healthcheck": _works(
+        "test interval timeout retries start_period disable",
+        start_interval="for containers, an engine of version 25 or newer",
+    ),
     "services.NAME.logging": _works("driver options"),
     "services.NAME.ulimits.LIMIT": _works("soft hard"),
     "services.NAME.devices[]": _works("source target permissions"),
@@ -284,16 +279,3 @@ SECTIONS: dict[str, Section] = {
     },
     "configs.NAME": _works("external file environment content labels template_driver", name=_ONE_NAME),
 }
-
-
-def matrix() -> Iterator[str]:
-    """Yield the lines of the table in `docs/compose.md`: section by section, with equally treated keys in one row."""
-    yield from ("| section | keys | | |", "|---|---|---|---|")
-    for name, section in SECTIONS.items():
-        rows: dict[Key, list[str]] = {}
-        for key, about in section.items():
-            rows.setdefault(about, []).append(f"`{key}`")
-        title = f"`{name}`" if name else "the file itself"
-        for about in sorted(rows, key=lambda about: list(Fate).index(about.fate)):
-            yield f"| {title} | {', '.join(rows[about])} | {about.fate} | {about.way_out} |"
-            title = ""

@@ -14,8 +14,6 @@ from swarm.model.states import NetworkMode
 
 @frozen
 class Networks:
-    """The networks of a service."""
-
     uses: tuple[NetworkUse, ...] = ()
     mode: NetworkMode = NetworkMode.DEFAULT
     of: str = ""

@@ -29,7 +29,7 @@ CONDITIONS = {
 def dependencies(place: Place, service: str, scope: ComposeScope) -> tuple[Dependency, ...]:
     """What the service waits for, by the names in the cluster."""
     found = []
-    for key, item in _entries(place).items():
+    for key, item in place.named().items():
         if key == service and item.value is None:
             item.warn("it does not wait for itself")
             continue
@@ -51,19 +51,12 @@ def dependencies(place: Place, service: str, scope: ComposeScope) -> tuple[Depen
     return tuple(found)
 
 
-def _entries(place: Place) -> Mapping[str, Place]:
-    """The dependencies by name. A list of names asks for nothing else."""
-    if not isinstance(place.value, list):
-        return place.entries()
-    return {item.text(): evolve(item, value=None) for item in place.items()}
-
-
 def completed(services: Mapping[str, Place]) -> frozenset[str]:
     """The keys of the services for whose end others wait."""
     found = set()
     for place in services.values():
         needed = evolve(place, findings=Findings()).entries().get("depends_on")
-        for key, item in (_entries(needed) if needed is not None else {}).items():
+        for key, item in (needed.named() if needed is not None else {}).items():
             condition = item.entries().get("condition") if isinstance(item.value, dict) else None
             if condition is not None and CONDITIONS.get(condition.text()) is StartCondition.COMPLETED:
                 found.add(key)
@@ -83,11 +76,11 @@ def without_circles(place: Place, stack: str, specs: Sequence[ServiceSpec]) -> l
     """
     after = {spec.name: spec.after for spec in specs}
     while names := circle(after, lambda name: [needed.service for needed in after.get(name, ())]):
-        told = ", which waits for ".join([name.removeprefix(f"{stack}_") for name in names])
+        chain = ", which waits for ".join([name.removeprefix(f"{stack}_") for name in names])
         for name, needed in pairwise(names):
             if Dependency(needed) not in after[name]:
-                place.refuse(f"these services wait for each other: {told}")
+                place.refuse(f"these services wait for each other: {chain}")
                 return [*specs]
             after[name] = tuple([it for it in after[name] if it.service != needed])
-        place.warn(f"these services start in any order: {told}")
+        place.warn(f"these services start in any order: {chain}")
     return [evolve(spec, after=after[spec.name]) for spec in specs]

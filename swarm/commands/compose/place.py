@@ -41,11 +41,10 @@ class Findings:
 
     @property
     def warnings(self) -> list[str]:
-        """The texts of the warnings."""
         found = []
         for (_, _, text), places in self._warned.items():
             others = dict.fromkeys(place.line.rpartition(":")[2] for place in places if place.line != places[0].line)
-            found.append(places[0].told(text) + (f" (also in line {', '.join(others)})" if others else ""))
+            found.append(places[0].located(text) + (f" (also in line {', '.join(others)})" if others else ""))
         return found
 
 
@@ -63,7 +62,7 @@ class Place:
     # --- reporting -------------------------------------------------------------------------------------------------
     def refuse(self, why: str) -> None:
         """Record a problem: the file cannot be used."""
-        self.findings.problems.append(self.told(why))
+        self.findings.problems.append(self.located(why))
 
     @property
     def is_refused(self) -> bool:
@@ -75,7 +74,7 @@ class Place:
         """Record a warning: the file can be used, but does not do what one might expect."""
         self.findings.warn(self, text)
 
-    def told(self, text: str) -> str:
+    def located(self, text: str) -> str:
         """The text behind the place that it is about."""
         return shortened(f"{self.line}: {self.path}: {text}" if self.line else f"{self.path}: {text}")
 
@@ -106,6 +105,12 @@ class Place:
         if self.value is not None:
             self.refuse("this must be a mapping, NAME: VALUE")
         return {}
+
+    def named(self) -> dict[str, Place]:
+        """The same for a mapping that may be written as a list of names, which then have no values."""
+        if not isinstance(self.value, list):
+            return self.entries()
+        return {item.text(): evolve(item, value=None) for item in self.items()}
 
     def fields(self, section: str) -> Fields:
         """The values of a mapping whose keys `SECTIONS` lists.
@@ -160,7 +165,6 @@ class Place:
         return self.read(number, default)
 
     def switch(self, default: bool = False) -> bool:
-        """True or false."""
         return self.read(_switch, default)
 
     def choice(self, choices: type[E], default: E) -> E:
@@ -178,7 +182,6 @@ class Place:
         return self.read(parse, default)
 
     def texts(self) -> tuple[str, ...]:
-        """A list of texts."""
         return tuple([item.text() for item in self.items()])
 
     def pairs(self, separator: str = "=") -> dict[str, Place]:

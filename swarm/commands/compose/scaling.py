@@ -28,11 +28,6 @@ def autoscale(place: Place) -> Autoscale | None:
     return limits and Autoscale(*limits, tuple([one for one in metrics if one is not None]))
 
 
-def with_number(spec: ServiceSpec, *, is_given: bool) -> ServiceSpec:
-    """The spec with a number of replicas that its bounds allow, if the file gives none."""
-    return spec if is_given else within(spec)
-
-
 def with_present_number(wanted: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
     """A file that gives no number, or the lowest, leaves a service that scales by itself with what it has."""
     rules, mode = wanted.autoscale, stored.mode

@@ -22,15 +22,15 @@ def schedule(fields: Fields, labels: Labels, deploy: Place) -> Schedule | None:
     found = cronjob(labels)
     if found is None:
         return None
-    told, why = found
+    labelled, why = found
     if why:
         deploy.refuse(f"{PREFIX}schedule: {why}")
     else:
         zone = f"the clock of UTC counts; for another one, write {KEY} with a time_zone"
         deploy.warn(
-            f"the labels {PREFIX}* make it a job with the schedule {told.times!r}, which the cluster starts: {zone}"
+            f"the labels {PREFIX}* make it a job with the schedule {labelled.times!r}, which the cluster starts: {zone}"
         )
-    return told
+    return labelled
 
 
 def _own(place: Place) -> Schedule:

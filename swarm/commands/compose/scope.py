@@ -8,6 +8,7 @@ from attrs import field, frozen
 
 from swarm.commands.compose.place import Place
 from swarm.commands.compose.source.paths import Read, absolute
+from swarm.commands.reading import why_unreadable
 from swarm.model.specs import Mount
 from swarm.model.states import FileKind
 
@@ -56,5 +57,5 @@ def content(place: Place, path: str, read: Read) -> bytes:
     try:
         return read(path)
     except (OSError, ValueError) as error:
-        place.refuse(f"{path} cannot be read: {getattr(error, 'strerror', None) or error}")
+        place.refuse(f"{path} cannot be read: {why_unreadable(error)}")
         return b""

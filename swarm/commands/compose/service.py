@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import partial
-from typing import TypeVar
 
 from attrs import evolve
 
 from swarm.commands import parse
+from swarm.commands.autoscale import within
 from swarm.commands.compose import attached, deploy, network_mode, order, scaling
 from swarm.commands.compose import schedule as schedules
 from swarm.commands.compose.blame import cause
@@ -33,8 +33,6 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import FileKind, PidMode
-
-T = TypeVar("T")
 
 _SERVICE = "services.NAME"
 
@@ -99,7 +97,7 @@ def _spec(place: Place, key: str, scope: ComposeScope) -> ServiceSpec:
         autoscale=scaling.autoscale(fields[scaling.AUTOSCALE]),
         at_most_one=fields[scaling.AT_MOST_ONE].switch(),
     )
-    return scaling.with_number(spec, is_given="replicas" in wanted or "scale" in fields)
+    return spec if "replicas" in wanted or "scale" in fields else within(spec)
 
 
 # --- the container -------------------------------------------------------------------------------------------------

@@ -11,7 +11,6 @@ from attrs import evolve, field, frozen
 
 from swarm.commands.compose import order
 from swarm.commands.compose.attached import DEFAULT_NETWORK
-from swarm.commands.compose.cluster_spec import SPEC, cluster_spec
 from swarm.commands.compose.network_mode import container_name
 from swarm.commands.compose.place import Fields, Findings, Place
 from swarm.commands.compose.scope import BRIDGE, HOST, ComposeScope, content, in_cluster
@@ -19,7 +18,7 @@ from swarm.commands.compose.service import is_left_out, service_spec
 from swarm.commands.compose.source.files import ComposeFile, read_files
 from swarm.commands.compose.source.paths import Read, absolute
 from swarm.commands.compose.source.text import ComposeError
-from swarm.commands.compose.x_copies import COPIES, copies, problems
+from swarm.commands.compose.volumes import COPIES, SPEC, cluster_spec, copies, problems
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import NetworkSpec, subnet_problem
 from swarm.model.labels import STACK_LABEL

@@ -9,7 +9,7 @@ from pathlib import Path
 from swarm.ca import backup
 from swarm.commands import output
 from swarm.commands.context import Context, failing_if_refused, read_secret, stop, usage
-from swarm.commands.local.options import StartOptions, checked
+from swarm.commands.local.options import StartOptions, check, config_of
 from swarm.ports.storage.disk import sync_name
 from swarm.wire.messages.control import TakeBackup
 
@@ -70,7 +70,8 @@ def _replace(path: Path, data: bytes) -> None:
 
 def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
     """Create a state directory that continues from a backup."""
-    config = checked(options)
+    check(options)
+    config = config_of(options, None)
     header, body = read(file, passphrase)
     import trio
 

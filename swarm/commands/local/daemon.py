@@ -202,23 +202,23 @@ def _report(news: Iterable[str], child: subprocess.Popen[bytes], log: Path) -> N
     """Show what the starting daemon reports, until it is ready or has given up."""
     try:
         for line in news:
-            told = json.loads(line)
-            if "error" in told:
+            report = json.loads(line)
+            if "error" in report:
                 child.wait()
-                stop(told["error"], ExitCode(int(told["exit"])), told["hint"])
-            if "waiting" in told:
-                output.note(told["waiting"])
-            if "ready" in told:
-                _announce(told)
+                stop(report["error"], ExitCode(int(report["exit"])), report["hint"])
+            if "waiting" in report:
+                output.note(report["waiting"])
+            if "ready" in report:
+                _announce(report)
                 return
-            if "standby" in told:
-                output.note(STANDBY.format(told["standby"]))
+            if "standby" in report:
+                output.note(STANDBY.format(report["standby"]))
                 return
-            if "locked" in told:
-                stop(LOCKED, ExitCode.LOCKED, HOW_TO_UNLOCK.format(told["locked"]))
-            if "late" in told:
+            if "locked" in report:
+                stop(LOCKED, ExitCode.LOCKED, HOW_TO_UNLOCK.format(report["locked"]))
+            if "late" in report:
                 hint = "the daemon keeps trying; see swarm status, or end it with swarm stop"
-                stop(f"the node is running but not ready yet: {told['late']}", ExitCode.NOT_CONVERGED, hint)
+                stop(f"the node is running but not ready yet: {report['late']}", ExitCode.NOT_CONVERGED, hint)
     except KeyboardInterrupt:
         child.send_signal(signal.SIGTERM)
         child.wait()

@@ -31,9 +31,7 @@ from swarm.runtime.errors import SwarmError
 
 
 @frozen
-class Told:
-    """One entry."""
-
+class LoggedEntry:
     index: int
     term: int
     at: Instant
@@ -45,7 +43,7 @@ def show(directory: Path, last: int | None, text: str, as_json: bool) -> None:
     """Print the last entries, or those in which the text occurs."""
     start, entries = read(directory)
     entries = [entry for entry in entries if entry.index > start.version]
-    found = [one for one in _told(start, entries) if any(text in change for change in one.changes)]
+    found = [one for one in _described(start, entries) if any(text in change for change in one.changes)]
     for one in found[-last:] if last else found:
         if as_json:
             output.write(output.json_line(one))
@@ -80,17 +78,17 @@ async def _read(directory: Path) -> tuple[Store, Sequence[Entry]]:
     return store, recovered.entries
 
 
-def _told(store: Store, entries: Sequence[Entry]) -> Iterator[Told]:
+def _described(store: Store, entries: Sequence[Entry]) -> Iterator[LoggedEntry]:
     at = NEVER
     for entry in entries:
         if entry.kind is not EntryKind.NORMAL:
             word = "the managers changed" if entry.kind is EntryKind.MEMBERSHIP else f"term {entry.term}: a new leader"
-            yield Told(entry.index, entry.term, at, (word,))
+            yield LoggedEntry(entry.index, entry.term, at, (word,))
             continue
         _, events = store.apply(decode_groups(entry.data[NUMBER_BYTES:]), Version(entry.index))
         at = max([at, *(_time(event.object) for event in events)])
         if changes := tuple(describe_entry(store, events, at)):
-            yield Told(entry.index, entry.term, at, changes)
+            yield LoggedEntry(entry.index, entry.term, at, changes)
 
 
 def _time(object: object) -> Instant:

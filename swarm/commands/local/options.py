@@ -48,7 +48,6 @@ class StartOptions:
 
     @property
     def directory(self) -> Path:
-        """The state directory."""
         return typed_path("--state-dir", self.state_dir) or default_state_dir()
 
 
@@ -115,24 +114,14 @@ def check_address(flag: str, address: str) -> None:
         usage(f"{flag} {error}")
 
 
-def checked(options: StartOptions) -> NodeConfig:
-    """The node's config if the options are well-formed; usage errors end the command."""
-    check(options)
-    return config_of(options, None)
-
-
-def refused_kinds(text: str) -> tuple[str, ...]:
-    """The kinds after `--refuse`; an unknown one ends the command."""
-    with checking_usage("--refuse"):
-        return refusals(text)
-
-
 def config_of(options: StartOptions, join: JoinTarget | None) -> NodeConfig:
     """What the node is started with."""
     from swarm.actors.context import NodeConfig
     from swarm.model.specs import NEW_CLUSTER
 
     root, signers = read_outside_root(options.cert, options.external_ca or ())
+    with checking_usage("--refuse"):
+        refuses = None if options.refuse is None else refusals(options.refuse)
     return NodeConfig(
         state_dir=options.directory,
         listen=options.listen,
@@ -140,7 +129,7 @@ def config_of(options: StartOptions, join: JoinTarget | None) -> NodeConfig:
         hostname=options.hostname,
         labels=None if options.labels is None else dict(parse.key_value(text, "--label") for text in options.labels),
         executor=options.executor,
-        refuses=None if options.refuse is None else refused_kinds(options.refuse),
+        refuses=refuses,
         generic=None if options.generic is None else tuple(options.generic),
         join=join,
         force_new_cluster=options.force_new_cluster,

@@ -60,13 +60,13 @@ def _daemon_of(context: Context) -> int:
     """
     try:
         with LocalClient(context.socket) as client:
-            told = client.ask(GetNodeStatus(), timeout_s=ASK_TIMEOUT_S).pid
+            reported = client.ask(GetNodeStatus(), timeout_s=ASK_TIMEOUT_S).pid
             seen = client.peer_process()
     except NoDaemon:
         raise
     except SwarmError as error:
         fail(error)
-    return told if seen is None else seen
+    return reported if seen is None else seen
 
 
 def _is_on_standby(context: Context) -> bool:

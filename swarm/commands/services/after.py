@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.commands.services.flag_lists import Flags, listed
+from swarm.commands.services.flag_values import Flags, listed
 from swarm.model.specs import Dependency, StartCondition
 
 

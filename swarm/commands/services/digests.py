@@ -90,7 +90,7 @@ def offered(
 
 def _is_known(spec: ServiceSpec, origin: ImageOrigin, silent: set[str]) -> bool:
     """Whether an image of unknown origin is the registry's. Ends the command if the registry has another one."""
-    runtime = with_digest(spec, silent, is_told=False).task.runtime
+    runtime = with_digest(spec, silent, with_note=False).task.runtime
     assert isinstance(runtime, ContainerSpec)
     digest = runtime.image.partition("@")[2]
     if digest and digest not in origin.digests:
@@ -107,7 +107,7 @@ def _with_image(spec: ServiceSpec, image: str) -> ServiceSpec:
     return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, image=image)))
 
 
-def offer(context: Context, image: str, *, is_told: bool = True) -> OfferProgress:
+def offer(context: Context, image: str, *, with_note: bool = True) -> OfferProgress:
     """Let other nodes get an image of this machine's engine, and show the progress. Ends the command if that fails."""
     from swarm.commands.progress import Display
 
@@ -120,13 +120,13 @@ def offer(context: Context, image: str, *, is_told: bool = True) -> OfferProgres
         display.end()
         fail(error)
     display.end()
-    if is_told:
+    if with_note:
         output.note(f"note: image {image} was built here; other nodes get it from this one")
     return last
 
 
 def with_digest(
-    spec: ServiceSpec, silent: set[str], context: Context | None = None, *, is_told: bool = True
+    spec: ServiceSpec, silent: set[str], context: Context | None = None, *, with_note: bool = True
 ) -> ServiceSpec:
     """The spec with the digest of its image, requested through this machine's Docker Engine. Unchanged when it cannot
     be found out.
@@ -146,7 +146,7 @@ def with_digest(
 
     registry = registry_of(runtime.image)
     if registry in silent:
-        if is_told:
+        if with_note:
             _tell_unknown(runtime.image, "its registry did not answer before")
         return spec
     try:
@@ -156,7 +156,7 @@ def with_digest(
             silent.add(registry)
         elif context is not None and (digest := _digest_by_login(context, runtime.image)):
             return _with_image(spec, f"{with_tag(runtime.image)}@{digest}")
-        if is_told:
+        if with_note:
             _tell_unknown(runtime.image, str(error))
         return spec
     return _with_image(spec, image)

@@ -5,18 +5,20 @@ Fields that are not set are left out.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 
 from attrs import asdict
 
 from swarm.actors.control.tables import ports_text
 from swarm.commands import output
+from swarm.commands.listing import labels
 from swarm.commands.services.after import after_text
 from swarm.commands.services.network_uses import networks_text
 from swarm.commands.services.scaling import scaling_fields
 from swarm.commands.services.schedule import schedule_text
 from swarm.commands.services.secret_uses import uses_text
 from swarm.model.specs import (
+    STOP_GRACE_S,
     ContainerSpec,
     GenericSpec,
     HealthCheck,
@@ -48,9 +50,10 @@ def spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
         yield "Directory", runtime.dir
         yield "User", runtime.user
         yield "Health check", "" if runtime.health is None else _health_text(runtime.health)
-        yield "Stop", f"{runtime.stop_signal or 'SIGTERM'}, grace {_seconds(runtime.stop_grace_s, 10.0)}"
+        grace_s = STOP_GRACE_S if runtime.stop_grace_s is None else runtime.stop_grace_s
+        yield "Stop", f"{runtime.stop_signal or 'SIGTERM'}, grace {grace_s:g} s"
     if task.log_driver is not None:
-        yield "Logging", " ".join([task.log_driver.name, *_pairs(task.log_driver.options)])
+        yield "Logging", " ".join([task.log_driver.name, *labels(task.log_driver.options)])
     yield "After", after_text(spec.after)
     yield "Schedule", schedule_text(spec.schedule)
     yield "Secrets", uses_text(task, FileKind.SECRET)
@@ -90,7 +93,7 @@ def _container_fields(runtime: ContainerSpec, networks: str) -> Iterable[tuple[s
     yield "Capabilities", ", ".join([*(f"+{it}" for it in runtime.cap_add), *(f"-{it}" for it in runtime.cap_drop)])
     yield "Security", ", ".join(option[:SECURITY_CHARS_MAX] for option in runtime.security_opt)
     yield "Devices", ", ".join(runtime.devices)
-    yield "Sysctls", ", ".join(_pairs(runtime.sysctls))
+    yield "Sysctls", ", ".join(labels(runtime.sysctls))
     yield "Ulimits", ", ".join(runtime.ulimits)
     switches = {
         "init process": runtime.init,
@@ -106,10 +109,6 @@ def _container_fields(runtime: ContainerSpec, networks: str) -> Iterable[tuple[s
         },
     }
     yield "Container", ", ".join(name for name, is_on in switches.items() if is_on)
-
-
-def _pairs(options: Mapping[str, str]) -> list[str]:
-    return [f"{name}={value}" for name, value in options.items()]
 
 
 def _health_text(health: HealthCheck) -> str:
@@ -150,7 +149,3 @@ def _update_text(config: UpdateConfig) -> str:
 def _range(reserved: float, limit: float, show: Callable[[float], str]) -> str:
     parts = [f"reserved {show(reserved)}"] if reserved else []
     return ", ".join([*parts, f"at most {show(limit)}"] if limit else parts)
-
-
-def _seconds(value: float | None, default: float) -> str:
-    return f"{default if value is None else value:g} s"

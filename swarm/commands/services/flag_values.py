@@ -1,18 +1,28 @@
-"""What a flag makes of a stored value: the value stays when the flag was not given. Pure.
+"""What flags make of a stored value, which stays when they were not given. Pure.
 
-A text that cannot be read is a `ValueError` with the flag's name.
+For a list, `--KEY` and `--KEY-add` add entries, and `--KEY-rm` removes them by name. A text that cannot be read is a
+`ValueError` with the flag's name.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from enum import StrEnum
+from functools import partial
 from typing import Any, TypeVar
 
 from swarm.commands import parse
-from swarm.commands.services.flag_lists import Flags, listed
 from swarm.model.specs import Labels
 
 T = TypeVar("T")
+Flags = Mapping[str, Any]
+"""The flags that were given, by their keys. Others are absent."""
+E = TypeVar("E", bound=StrEnum)
+
+
+def flag_of(key: str) -> str:
+    """`--reserve-cpu` for `reserve_cpu`."""
+    return f"--{key.replace('_', '-')}"
 
 
 def parsed(flags: Flags, key: str, parse_one: Callable[[str], T], stored: T) -> T:
@@ -21,10 +31,10 @@ def parsed(flags: Flags, key: str, parse_one: Callable[[str], T], stored: T) -> 
     try:
         return parse_one(flags[key])
     except ValueError as error:
-        raise ValueError(f"--{key.replace('_', '-')}: {error}") from None
+        raise ValueError(f"{flag_of(key)}: {error}") from None
 
 
-def duration(flags: Flags, key: str, stored: float = 0.0) -> float:
+def duration(flags: Flags, key: str, stored: float) -> float:
     return parsed(flags, key, parse.duration_s, stored)
 
 
@@ -33,22 +43,47 @@ def duration_or_default(text: str) -> float | None:
     return None if text.strip().lower() == "default" else parse.duration_s(text)
 
 
-def choice(flags: Flags, key: str, choices: type[T], stored: T) -> T:
+def choice(flags: Flags, key: str, choices: type[E], stored: E) -> E:
     if key not in flags:
         return stored
-    known: Iterable[Any] = choices  # type: ignore[assignment]  # an enum class iterates over its members
-    for one in known:
-        if one.value == flags[key].strip().lower():
-            found: T = one
-            return found
-    names = ", ".join(one.value for one in known)
-    raise ValueError(f"--{key.replace('_', '-')} {flags[key]!r} is not known: {names}")
+    try:
+        return choices(flags[key].strip().lower())
+    except ValueError:
+        raise ValueError(f"{flag_of(key)} {flags[key]!r} is not known: {', '.join(choices)}") from None
+
+
+def listed(
+    flags: Flags,
+    key: str,
+    stored: Sequence[T],
+    parse_one: Callable[[str], T],
+    name_of: Callable[[T], str],
+    removes: Callable[[str, T], bool] | None = None,
+) -> tuple[T, ...]:
+    """The stored list after `--KEY-rm` has removed entries and `--KEY[-add]` has added or replaced some.
+
+    `name_of` tells which entries cannot stand side by side: the later one replaces the earlier one. Two different ones in
+    a single command are an error, since one of them would be lost silently. `removes` says whether a text after `--KEY-rm`
+    means an entry; by default it has to be the entry's name.
+    """
+    flag = flag_of(key)
+    means = removes or (lambda text, item: text == name_of(item))
+    gone: Sequence[str] = flags.get(f"{key}_rm", ())
+    for text in gone:
+        if not any(means(text, item) for item in stored):
+            raise ValueError(f"{flag}-rm {text}: there is no such entry")
+    typed: dict[str, T] = {}
+    for text in (*flags.get(key, ()), *flags.get(f"{key}_add", ())):
+        item = parse_one(text)
+        if typed.setdefault(name_of(item), item) != item:
+            raise ValueError(f"{flag} {text}: {name_of(item)} is given twice, with different values")
+    kept = {name_of(item): item for item in stored if not any(means(text, item) for text in gone)}
+    return tuple({**kept, **typed}.values())
 
 
 def mapping(flags: Flags, key: str, stored: Labels) -> Labels:
-    what = f"--{key.replace('_', '-')}"
-    pairs = listed(flags, key, tuple(stored.items()), lambda text: parse.key_value(text, what), lambda pair: pair[0])
-    return dict(pairs)
+    one = partial(parse.key_value, what=flag_of(key))
+    return dict(listed(flags, key, tuple(stored.items()), one, lambda pair: pair[0]))
 
 
 def named_texts(flags: Flags, key: str, stored: Sequence[str], separator: str) -> tuple[str, ...]:

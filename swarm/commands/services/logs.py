@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 
@@ -17,24 +17,25 @@ from attrs import evolve, frozen
 from swarm.commands import output
 from swarm.commands.context import Context, ExitCode, checking_usage, fail, usage
 from swarm.commands.parse import duration_s
-from swarm.commands.services.followed import followed
+from swarm.commands.progress import STEADY_S
 from swarm.commands.services.runs import tasks_of_run
 from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, TaskId
+from swarm.ports.clock import monotonic_seconds, pause
 from swarm.runtime.errors import SwarmError
-from swarm.wire.log_lines import with_text
+from swarm.wire.log_lines import AGAIN, Pieces, ShownLines, with_text
 from swarm.wire.messages.control import FollowLogs, LogItem
 from swarm.wire.messages.node import TaskLogLine
 
 _COLOUR = "\x1b\\[[0-9;:]*m"
 _COMMANDS = re.compile(f"{_COLOUR}|[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 """Characters that control a terminal or change the order of the text. Colours are kept, up to the end of their line."""
+ATTEMPTS_MAX = 30
+ATTEMPT_PAUSE_S = 0.5
 
 
 @frozen
 class LogsQuery:
-    """The options that were given."""
-
     who: str
     follow: bool = False
     tail: str = "all"
@@ -153,3 +154,43 @@ def _instant(text: str, now: float) -> float:
         return datetime.fromisoformat(text).timestamp()
     except ValueError:
         return now - duration_s(text)
+
+
+def _whole(items: Iterable[LogItem]) -> Iterator[LogItem]:
+    pieces = Pieces()
+    for item in items:
+        yield from pieces.whole(item)
+    yield from pieces.rest(*pieces.held)
+
+
+def followed(context: Context, request: FollowLogs, idle: Callable[[], None] | None = None) -> Iterator[LogItem]:
+    """The items of `request` in complete lines, across changes of the leader and restarts of the local daemon.
+
+    Raises `SwarmError` when it fails permanently, or before following was seen to work. `idle` is
+    called about once a second while no item arrives.
+    """
+    shown = ShownLines(has_tail=request.tail is not None)
+    attempts, has_stood = 0, False
+    while True:
+        opened = monotonic_seconds()
+        try:
+            for item in _whole(context.stream(request, idle=idle)):
+                attempts = 0
+                line = item.line
+                if line is None or not request.follow:
+                    yield item
+                elif (new := shown.new(line)) is not None:
+                    yield item if new is line else evolve(item, line=new)
+            return
+        except SwarmError as error:
+            if monotonic_seconds() >= opened + STEADY_S:  # a service without output may be silent for long
+                attempts, has_stood = 0, True
+            goes_on = request.follow and (shown.lines or has_stood) and error.code in AGAIN
+            if not goes_on or attempts == ATTEMPTS_MAX:
+                raise
+            if not attempts:
+                output.note("note: the leader or this node's daemon was restarted; asking again for the output")
+        attempts += 1
+        pause(ATTEMPT_PAUSE_S)
+        if shown.lines:
+            request = evolve(request, since=shown.ask_again(), tail=None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.commands.parse import fields_of
-from swarm.commands.services.flag_lists import Flags, listed
+from swarm.commands.services.flag_values import Flags, listed
 from swarm.model.specs import ContainerSpec, NetworkUse, TaskSpec
 from swarm.model.states import NetworkMode
 

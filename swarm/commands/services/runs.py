@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import NoReturn
-
 from swarm.commands import output
 from swarm.commands.context import Context, ExitCode, fail, stop
 from swarm.commands.progress import Wait, interrupted
@@ -42,7 +40,7 @@ def run(context: Context, who: str, wait: Wait) -> None:
 
 
 def _ended(context: Context, service: Service, number: int, wait: Wait) -> Run:
-    """The run once it is over. Each event of the job is a reason to look, and so is each new stream of them."""
+    """The run once it is over. Each event of the job is a reason to check, and so is each new stream of them."""
     name = service.spec.name
     while True:
         has_news = True
@@ -101,8 +99,4 @@ def tasks_of_run(context: Context, who: str, number: int) -> tuple[TaskId, ...]:
     """The tasks of a run, for its logs. Ends the command if none is left."""
     views = context.ask(ListTasks(service=who, all=True))
     found = tuple([view.task.id for view in views if view.task.job_iteration == number - 1])
-    return found or _no_run(who, number)
-
-
-def _no_run(who: str, number: int) -> NoReturn:
-    stop(f"nothing is left of run {number} of {who}", hint=f"swarm svc runs {who} lists the last ones")
+    return found or stop(f"nothing is left of run {number} of {who}", hint=f"swarm svc runs {who} lists the last ones")

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.commands.services.flag_lists import Flags
-from swarm.commands.services.flag_values import choice, duration_or_default, parsed
+from swarm.commands.services.flag_values import Flags, choice, duration_or_default, flag_of, parsed
 from swarm.model.specs import Overlap, Schedule
 
 OTHERS = ("time_zone", "schedule_overlap", "schedule_deadline", "schedule_pause", "schedule_resume")
@@ -22,7 +21,7 @@ def with_schedule(flags: Flags, stored: Schedule | None) -> Schedule | None:
     if not given:
         return stored
     if stored is None:
-        raise ValueError(f"--{given[0].replace('_', '-')} goes with a schedule: add --schedule '0 3 * * *'")
+        raise ValueError(f"{flag_of(given[0])} goes with a schedule: add --schedule '0 3 * * *'")
     if "schedule_pause" in flags and "schedule_resume" in flags:
         raise ValueError("--schedule-pause and --schedule-resume exclude each other")
     return evolve(
@@ -35,7 +34,6 @@ def with_schedule(flags: Flags, stored: Schedule | None) -> Schedule | None:
 
 
 def schedule_text(schedule: Schedule | None) -> str:
-    """The schedule in words."""
     if schedule is None:
         return ""
     notes = [

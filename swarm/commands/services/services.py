@@ -3,28 +3,30 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
+
+import typer
 
 from swarm.actors.control.tables import SERVICES_HEADER, mode_name, replicas_text, runs_text, service_row
 from swarm.commands import listing, output
 from swarm.commands.compose.source.env_files import raw_variables
-from swarm.commands.context import Context, checking_usage, read_secret, typed_name, usage
+from swarm.commands.context import Context, checking_usage, read_secret, stop, typed_name, usage
 from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.reading import PAYLOAD_BYTES_MAX, read_at_most, why_unreadable
 from swarm.commands.services.digests import resolved, with_credentials
 from swarm.commands.services.fields import spec_fields
-from swarm.commands.services.many import confirm_many
 from swarm.commands.services.scaling import step_text
 from swarm.commands.services.schedule import schedule_text
 from swarm.commands.services.spec import changed_spec, new_spec, scaled_spec
-from swarm.commands.services.task_table import print_tasks
-from swarm.commands.services.usage_columns import with_usage
+from swarm.commands.services.tasks import print_tasks, with_usage
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Revision
-from swarm.model.specs import ServiceSpec
-from swarm.model.states import UpdateState
+from swarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.states import Availability, NodeState, UpdateState
 from swarm.model.store.node_names import author_in, names_of
 from swarm.wire.messages.control import (
     CreateService,
@@ -43,6 +45,8 @@ from swarm.wire.messages.control import (
 
 KEEP = "keep"
 """The verb in a plan's line for a task that stays as it is."""
+PER_NODE = 1_000
+"""More new tasks than this for each node are rarely meant, and can leave a machine without memory."""
 
 
 # --- writing -------------------------------------------------------------------------------------------------------
@@ -102,18 +106,13 @@ def scale(context: Context, targets: Sequence[str], wait: Wait) -> None:
         with checking_usage():
             confirm_many(context, service.spec, scaled_spec(service.spec, int(number)))
         wanted[service.id] = int(number)
-    written = [change(context, id, _scaled(replicas), False) for id, replicas in wanted.items()]
+    written = [change(context, id, partial(scaled_spec, replicas=replicas), False) for id, replicas in wanted.items()]
     for one in written:
-        tell_warnings(one)
+        output.warn(one.warnings)
     services = [one.service for one in written]
-    ids = [service.id for service in services]
-    context.show(services, ids)
+    context.show(services, [service.id for service in services])
     if not wait.detach:
         wait_for_services(context, services, wait)
-
-
-def _scaled(replicas: int) -> Callable[[ServiceSpec], ServiceSpec]:
-    return lambda spec: scaled_spec(spec, replicas)
 
 
 def rollback(context: Context, who: str, to: int | None, wait: Wait) -> None:
@@ -145,24 +144,41 @@ def change(context: Context, who: str, changed: Callable[[ServiceSpec], ServiceS
     return context.change(request)
 
 
+def confirm_many(context: Context, before: ServiceSpec | None, wanted: ServiceSpec) -> None:
+    """Ask the person at the terminal whether so many new tasks are meant; no ends the command. Scripts are not asked."""
+    new = _at_once(wanted) - (_at_once(before) if before is not None else 0)
+    if new <= PER_NODE or not all(stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
+        return
+    nodes = sum(
+        view.node.status.state is NodeState.READY and view.node.spec.availability is Availability.ACTIVE
+        for view in context.ask(ListNodes())
+    )
+    where = "1 node" if nodes == 1 else f"{nodes:,} nodes"
+    if new > PER_NODE * nodes and not typer.confirm(f"This starts {new:,} tasks on {where}. Is that meant?", err=True):
+        stop("nothing was changed")
+
+
+def _at_once(spec: ServiceSpec) -> int:
+    """The number of tasks that run at the same time, apart from those of global services."""
+    match spec.mode:
+        case Replicated(replicas=number):
+            return number
+        case ReplicatedJob(max_concurrent=number, total_completions=total):
+            return min(number, total)
+    return 0
+
+
 def _after_write(
     context: Context, written: ServiceWritten, plan: bool, wait: Wait, empty_plan: str = "nothing would change"
 ) -> None:
-    tell_warnings(written)
+    output.warn(written.warnings)
     if plan:
         _print_plan(context, written, empty_plan)
         return
-    id = written.service.id
-    context.show(written.service, [id])
+    context.show(written.service, [written.service.id])
     output.deliver()  # show the result before waiting
     if not wait.detach:
         wait_for_service(context, written.service, wait)
-
-
-def tell_warnings(written: ServiceWritten) -> None:
-    """Show the leader's warnings."""
-    for warning in written.warnings:
-        output.note(f"warning: {warning}")
 
 
 def _print_plan(context: Context, written: ServiceWritten, empty_plan: str) -> None:
@@ -219,13 +235,7 @@ def _payload(text: str) -> bytes:
 
 # --- reading -------------------------------------------------------------------------------------------------------
 def list_services(context: Context, stale: bool) -> None:
-    """List all services with their counts."""
     views = context.ask(ListServices(stale=stale))
-    print_services(context, views)
-
-
-def print_services(context: Context, views: Sequence[ServiceView]) -> None:
-    """Show services with their counts."""
     listing.show(context, views, SERVICES)
 
 
@@ -250,7 +260,6 @@ def tasks(context: Context, names: Sequence[str], all: bool, now: float) -> None
 
 
 def inspect(context: Context, names: Sequence[str]) -> None:
-    """Show everything about services."""
     views = [context.ask(GetService(name)) for name in names]
     context.show(
         views,
@@ -264,7 +273,7 @@ def _service_fields(view: ServiceView) -> Iterable[tuple[str, str]]:
     spec = service.spec
     yield "ID", service.id
     yield "Name", spec.name
-    yield "Labels", ", ".join(f"{key}={value}" for key, value in spec.labels.items())
+    yield "Labels", ", ".join(listing.labels(spec.labels))
     yield "Mode", mode_name(spec.mode)
     yield "Replicas", replicas_text(view)
     yield "Note", view.set_aside

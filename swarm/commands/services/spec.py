@@ -14,11 +14,13 @@ from attrs import evolve, fields
 from swarm.actors.control.tables import mode_name
 from swarm.commands import parse
 from swarm.commands.services.after import with_after
-from swarm.commands.services.flag_lists import Flags, listed
 from swarm.commands.services.flag_values import (
+    Flags,
     choice,
     duration,
     duration_or_default,
+    flag_of,
+    listed,
     mapping,
     named_texts,
     parsed,
@@ -112,7 +114,6 @@ def changed_spec(spec: ServiceSpec, flags: Flags, command: Sequence[str]) -> Ser
 
 
 def scaled_spec(spec: ServiceSpec, replicas: int) -> ServiceSpec:
-    """The spec with another number of replicas."""
     return evolve(spec, mode=_changed_mode(spec.mode, {"replicas": replicas}))
 
 
@@ -183,10 +184,8 @@ def _env(flags: Flags, stored: Sequence[str]) -> tuple[str, ...]:
 # --- the parts of a spec ---------------------------------------------------------------------------------------------
 def _applied(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     task = spec.task
-    task = with_networks(with_files(_with_runtime(task, flags), flags), flags)
-    task = _with_resources(task, flags)
-    task = _with_restart(task, flags)
-    task = _with_placement(task, flags)
+    for apply in (_with_runtime, with_files, with_networks, _with_resources, _with_restart, _with_placement):
+        task = apply(task, flags)
     ports = listed(flags, "publish", spec.ports, parse.port, _opening, _is_port)
     changed = evolve(
         spec,
@@ -215,14 +214,13 @@ def _with_runtime(task: TaskSpec, flags: Flags) -> TaskSpec:
     elif "payload" in flags:
         raise ValueError("--payload is for services that were made with --kind")
     if isinstance(runtime, ProcessSpec | ContainerSpec):
-        grace = flags.get("stop_grace_period")
         runtime = evolve(
             runtime,
             env=_env(flags, runtime.env),
             dir=flags.get("workdir", runtime.dir),
             user=flags.get("user", runtime.user),
             stop_signal=flags.get("stop_signal", runtime.stop_signal),
-            stop_grace_s=runtime.stop_grace_s if grace is None else duration(flags, "stop_grace_period"),
+            stop_grace_s=parsed(flags, "stop_grace_period", parse.duration_s, runtime.stop_grace_s),
             health=_health(flags, runtime),
         )
     if isinstance(runtime, ContainerSpec):
@@ -233,7 +231,7 @@ def _with_runtime(task: TaskSpec, flags: Flags) -> TaskSpec:
 def _refuse(flags: Flags, keys: Iterable[str], why: str) -> None:
     for key in keys:
         if any(name in flags for name in (key, f"{key}_add", f"{key}_rm")):
-            raise ValueError(f"--{key.replace('_', '-')} {why}")
+            raise ValueError(f"{flag_of(key)} {why}")
 
 
 def _with_container(container: ContainerSpec, flags: Flags) -> ContainerSpec:

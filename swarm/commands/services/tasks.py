@@ -1,13 +1,27 @@
-"""`swarm task ...`: list and inspect tasks."""
+"""`swarm task ...`, and the table of tasks that `svc ps`, `node ps` and `stack ps` show, too."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 
-from swarm.commands import output
+from attrs import evolve
+
+from swarm.commands import listing, output
 from swarm.commands.context import Context
-from swarm.commands.services.task_table import print_tasks, state_text
+from swarm.commands.listing import Listing
+from swarm.model.ids import Instant
+from swarm.model.image import image_name
+from swarm.model.objects import TaskStatus
+from swarm.model.states import TaskState
+from swarm.model.usage import TaskUsage
+from swarm.plan.services.restart import due_text
+from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import GetTask, ListTasks, TaskView
+from swarm.wire.messages.usage import GetUsage
+
+ASK_S = 5.0
 
 
 def list_tasks(context: Context, service: str, node: str, all: bool, now: float) -> None:
@@ -17,7 +31,6 @@ def list_tasks(context: Context, service: str, node: str, all: bool, now: float)
 
 
 def inspect(context: Context, names: Sequence[str], now: float) -> None:
-    """Show everything about tasks."""
     views = [context.ask(GetTask(name)) for name in names]
     context.show(
         views, (view.task.id for view in views), lambda: output.print_sections(_fields(view, now) for view in views)
@@ -38,9 +51,102 @@ def _fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
     yield "Exit code", "" if status.exit_code is None else str(status.exit_code)
     yield "Process", str(status.pid) if status.pid else ""
     yield "Handle", status.handle
-    yield "Ports", ", ".join(f"{port.published}:{port.target}/{port.protocol}" for port in status.ports)
+    yield "Ports", open_ports_text(status)
     yield "Addresses", ", ".join(f"{' and '.join(it.addresses)} on {it.network}" for it in status.addresses)
     yield "Resources", ", ".join(f"{claim.kind}={','.join(claim.items) or claim.amount}" for claim in task.generic)
     if task.reason is not None:
         yield "Why", task.reason.text
         yield "Replaces", task.reason.previous_task
+
+
+# --- the table --------------------------------------------------------------------------------------------------------
+def print_tasks(context: Context, views: Iterable[TaskView], now: float) -> None:
+    """Show tasks as `ps` does. Older tasks of a slot follow the newest one, with a mark."""
+    views = tuple(views)
+    usage = ("CPU", "MEMORY") if any(view.usage for view in views) else ()
+    header = ("ID", "NAME", "RUNS", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS", *usage)
+    rows = partial(_rows, now=now, context=context)
+    listing.show(context, views, Listing(header, rows, lambda view: view.task.id, KEYS))
+
+
+KEYS: dict[str, Callable[[TaskView], list[str]]] = {
+    "id": lambda view: [view.task.id],
+    "name": lambda view: [view.name],
+    "node": lambda view: [view.node_name, view.task.node_id],
+    "service": lambda view: [view.service_name, view.task.service_id],
+    "desired-state": lambda view: [view.task.desired.name],
+    "state": lambda view: [view.task.status.state.name],
+}
+
+
+def _rows(views: Sequence[TaskView], now: float, context: Context) -> Iterator[tuple[str, ...]]:
+    previous, is_measured = "", any(view.usage for view in views)
+    for view in views:
+        task = view.task
+        is_older = view.name == previous and not context.is_template
+        previous = view.name
+        yield (
+            task.id if context.whole else task.id[: output.SHORT_ID],
+            f" \\_ {view.name}" if is_older else view.name,
+            image_name(view.image),
+            _node_text(view, context),
+            task.desired.name.capitalize(),
+            state_text(view, now),
+            task.status.error or _waiting_text(view, now),
+            open_ports_text(task.status),
+            *(usage_texts(view.usage) if is_measured else ()),
+        )
+
+
+def _node_text(view: TaskView, context: Context) -> str:
+    """The node's name; a piece of its id if it is gone."""
+    is_gone = view.node_name == view.task.node_id and not context.whole
+    return (view.node_name[: output.SHORT_ID] if is_gone else view.node_name) or "-"
+
+
+def state_text(view: TaskView, now: float) -> str:
+    """The state and its age, as in `Running 8 seconds ago`, with the exit code if there is one."""
+    status = view.task.status
+    began = status.running_at if status.state is TaskState.RUNNING else 0.0  # later reports are not its start
+    since = output.age(now, began or status.applied_at or status.at)
+    code = f" ({status.exit_code})" if status.exit_code not in (None, 0) else ""
+    return f"{status.state.name.capitalize()}{code} {since} ago" if since else f"{status.state.name.capitalize()}{code}"
+
+
+def open_ports_text(status: TaskStatus) -> str:
+    """`8080:80/tcp, 53:53/udp`."""
+    return ", ".join(f"{port.published}:{port.target}/{port.protocol}" for port in status.ports)
+
+
+def _waiting_text(view: TaskView, now: float) -> str:
+    task = view.task
+    if view.set_aside and task.is_live:
+        return f"service is set aside: swarm svc why {view.service_name}"
+    if due := due_text(task, Instant(now)) or task.wait_text:
+        return due
+    waits = task.status.state <= TaskState.PENDING and task.is_live
+    return task.reason.text if waits and task.reason is not None else ""
+
+
+# --- what tasks use ---------------------------------------------------------------------------------------------------
+def with_usage(context: Context, views: Iterable[TaskView]) -> list[TaskView]:
+    """The tasks with what they use, as far as the leader knows it. Scripts do not wait for first figures."""
+    views = list(views)
+    services = dict.fromkeys(view.task.service_id for view in views if view.task.is_live)
+    if context.quiet or not services:
+        return views
+    known: dict[str, TaskUsage] = {}
+    with suppress(SwarmError):  # of an older leader, which measures nothing
+        found = context.ask_quietly(GetUsage(tuple(services), waits=not context.json), ASK_S)
+        known = {usage.task_id: usage for usage in found}
+    return [evolve(view, usage=known.get(view.task.id)) for view in views]
+
+
+def usage_texts(usage: TaskUsage | None) -> tuple[str, str]:
+    """`12 %` of one core, as `docker stats` counts, and `34 MiB`."""
+    return ("", "") if usage is None else (cpu_text(usage.cpus), output.size(usage.memory_bytes))
+
+
+def cpu_text(cpus: float) -> str:
+    """Cores as a percentage of one."""
+    return f"{100 * cpus:.0f} %"

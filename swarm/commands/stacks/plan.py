@@ -6,7 +6,7 @@ parts that are already as wanted. Settings for which Compose files have no key k
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, TypeAlias
 
 from attrs import evolve, field, frozen
@@ -81,8 +81,6 @@ StepRequest: TypeAlias = "Request[Any] | ChangeService"
 
 @frozen
 class DeployStep:
-    """One step of a deploy."""
-
     verb: str
     """`create`, `update` or `remove`."""
     kind: str
@@ -189,11 +187,11 @@ def _update(file: StackFile, view: FileView, leave: tuple[str, ...]) -> UpdateFi
 
 
 def steps(
-    stack: Stack, present: Present, looked: Iterable[tuple[UpdateFile, FileWritten]], prune: bool
+    stack: Stack, present: Present, previews: Iterable[tuple[UpdateFile, FileWritten]], prune: bool
 ) -> Iterator[DeployStep]:
     """All steps, each after the ones that it needs.
 
-    `looked` holds, for each update of a secret or config, the result that it would have if it left no service out.
+    `previews` holds, for each update of a secret or config, the result that it would have if it left no service out.
     """
     networks = {network_key(it.network.name) for it in present.networks}
     for network in stack.networks:
@@ -206,7 +204,7 @@ def steps(
         if name_key(file.kind, file.name) not in there:
             create = CreateFile(file.kind, file.name, file.data, file.labels, file.template, file.driver)
             yield DeployStep("create", file.kind.value, file.name, request=create)
-    for update, written in looked:
+    for update, written in previews:
         users = [service.spec.name for service in written.services]
         for name in users:
             stale.setdefault(name, set()).add(name_key(update.kind, update.name))
@@ -218,7 +216,7 @@ def steps(
     for volume in stack.volumes:
         if volume.name not in made:
             yield DeployStep("create", "volume", volume.name, request=CreateDriverVolume(volume))
-    services = _by_name(present.services)
+    services = {view.service.spec.name: view.service for view in present.services}
     for spec in _in_start_order(stack.services):
         stored = services.get(spec.name)
         if stored is not None and type(stored.spec.mode) is not type(spec.mode):
@@ -320,10 +318,6 @@ def _image(stored: str, wanted: str) -> str:
 
 def _key(use: FileUse) -> str:
     return name_key(use.kind, use.name)
-
-
-def _by_name(views: Iterable[ServiceView]) -> Mapping[str, Service]:
-    return {view.service.spec.name: view.service for view in views}
 
 
 # --- stacks --------------------------------------------------------------------------------------------------------

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import BinaryIO
 
 from swarm.commands import output
 from swarm.commands.compose.source.env_files import file_variables
 from swarm.commands.compose.source.files import ENVIRONMENT_FILE, ComposeFile
 from swarm.commands.compose.source.text import CHARACTERS_MAX
 from swarm.commands.context import usage
+from swarm.commands.reading import read_at_most, why_unreadable
 
 USUAL_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 """Searched in the current directory, in this order, when no file is named."""
@@ -33,25 +32,17 @@ def sources(files: Sequence[str]) -> list[ComposeFile]:
     found = []
     for file in files or _not_named():
         try:
-            data = _whole(sys.stdin.buffer) if file == "-" else read(file)
+            data = read(file)
             name, directory = ("standard input", Path.cwd()) if file == "-" else (file, Path(file).absolute().parent)
             found.append(ComposeFile(name, data.decode(), str(directory)))
         except (OSError, ValueError) as error:
-            usage(f"{file}: {getattr(error, 'strerror', None) or error}")
+            usage(f"{file}: {why_unreadable(error)}")
     return found
 
 
 def read(path: str) -> bytes:
     """The content of a file that the user named, up to a limit, since devices have no end."""
-    with Path(path).open("rb") as file:
-        return _whole(file)
-
-
-def _whole(file: BinaryIO) -> bytes:
-    data = file.read(CHARACTERS_MAX + 1)
-    if len(data) > CHARACTERS_MAX:
-        raise ValueError(f"it has more than {CHARACTERS_MAX} bytes")
-    return data
+    return read_at_most(path, CHARACTERS_MAX)
 
 
 def _not_named() -> list[str]:

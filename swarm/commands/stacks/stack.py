@@ -23,8 +23,8 @@ from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.secrets import warn_of_new_line
 from swarm.commands.services.digests import resolved, with_credentials
-from swarm.commands.services.services import change, print_services, tell_warnings
-from swarm.commands.services.task_table import print_tasks
+from swarm.commands.services.services import SERVICES, change
+from swarm.commands.services.tasks import print_tasks
 from swarm.commands.stacks.plan import (
     ChangeService,
     DeployStep,
@@ -64,8 +64,6 @@ class Resolve(StrEnum):
 
 @frozen
 class DeployOptions:
-    """Options of a deploy."""
-
     prune: bool = False
     plan: bool = False
     resolve: Resolve = Resolve.ALWAYS
@@ -76,8 +74,7 @@ class DeployOptions:
 # --- reading files -------------------------------------------------------------------------------------------------
 def _refuse(error: ComposeError) -> NoReturn:
     """End the command with all errors in the files. Nothing was sent to the cluster."""
-    for warning in error.warnings:
-        output.note(f"warning: {warning}")
+    output.warn(error.warnings)
     for problem in error.problems:
         output.note(f"error: {problem}")
     raise SystemExit(int(ExitCode.USAGE))
@@ -88,8 +85,7 @@ def _stack(name: str, files: Sequence[ComposeFile]) -> Stack:
         stack = read_stack(name, files, os.environ, read)
     except ComposeError as error:
         _refuse(error)
-    for warning in stack.warnings:
-        output.note(f"warning: {warning}")
+    output.warn(stack.warnings)
     return stack
 
 
@@ -133,10 +129,10 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
             output.note(f"error: {text}")
         stop(in_the_way[-1])
     stack = evolve(stack, services=tuple(_with_images(context, stack, present, options)))
-    looked = [
+    previews = [
         (update, context.ask(evolve(update, plan_only=True, leave=()))) for update in file_updates(stack, present)
     ]
-    todo = list(steps(stack, present, looked, options.prune))
+    todo = list(steps(stack, present, previews, options.prune))
     _show(context, todo)
     for step in todo:
         if isinstance(step.request, CreateFile | UpdateFile) and step.request.data is not None:
@@ -187,13 +183,12 @@ def _do(context: Context, todo: Sequence[DeployStep]) -> tuple[list[Service], li
     for step in todo:
         match _done(context, step.request):
             case ServiceWritten() as found:
-                tell_warnings(found)
+                output.warn(found.warnings)
                 written[found.service.id] = found.service
             case FileWritten(services=services):
                 written.update({service.id: service for service in services if service.id not in written})
             case NetworkCreated(warnings=warnings):
-                for warning in warnings:
-                    output.note(f"warning: {warning}")
+                output.warn(warnings)
             case Service() as service:
                 removed.append(service)
     return list(written.values()), removed
@@ -232,7 +227,6 @@ def _with_images(context: Context, stack: Stack, present: Present, options: Depl
 
 # --- reading and removing ------------------------------------------------------------------------------------------
 def list_stacks(context: Context) -> None:
-    """List all stacks."""
     listing.show(
         context,
         stacks(_present(context)),
@@ -255,11 +249,10 @@ def _of(context: Context, name: str) -> Present:
 
 def services(context: Context, name: str) -> None:
     """List a stack's services with their counts."""
-    print_services(context, _of(context, name).services)
+    listing.show(context, _of(context, name).services, SERVICES)
 
 
 def tasks(context: Context, name: str, all: bool, now: float) -> None:
-    """List the tasks of a stack's services."""
     asked = [ListTasks(service=view.service.id, all=all) for view in _of(context, name).services]
     print_tasks(context, [view for request in asked for view in context.ask(request)], now)
 

@@ -10,7 +10,7 @@ from typing import Any
 from attrs import frozen
 
 from swarm.commands import output
-from swarm.commands.services.usage_columns import usage_texts
+from swarm.commands.services.tasks import usage_texts
 from swarm.commands.top.picture import Picture
 from swarm.commands.ui.rows import Tone
 

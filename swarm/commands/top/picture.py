@@ -40,7 +40,6 @@ class Picture:
     """Grows with each item."""
 
     def take(self, item: ClusterChanges) -> None:
-        """Take an item of the stream."""
         known_until = 0.0
         if item.begins:
             self.services, self.tasks, self.nodes, self.is_whole = {}, {}, {}, False

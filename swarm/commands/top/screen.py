@@ -40,8 +40,6 @@ class Wish(Enum):
 
 @define
 class Screen:
-    """The state of the screen."""
-
     picture: Picture = field(factory=Picture)
     status: str = "connecting"
     """The connection to the cluster, in words."""

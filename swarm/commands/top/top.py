@@ -17,7 +17,7 @@ from swarm.commands.top.columns import List
 from swarm.commands.top.screen import Screen, Wish
 from swarm.commands.top.terminal import Terminal
 from swarm.commands.ui.daemon import Daemon
-from swarm.commands.ui.why import grouped
+from swarm.commands.ui.rows import grouped
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ExplainService, FollowLogs, GetCluster
 from swarm.wire.messages.overview import WatchCluster

@@ -162,9 +162,9 @@ def node_fence(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
 ) -> None:
     """Say that a lost node is off, so that what only one node may have starts elsewhere."""
-    from swarm.commands import fencing
+    from swarm.commands import nodes
 
-    fencing.fence(context, name, yes, now())
+    nodes.fence(context, name, yes, now())
 
 
 @app.command("rotate-key")

@@ -12,12 +12,12 @@ from attrs import fields, frozen
 
 from swarm.actors.control.tables import mode_name, ports_text, runs_text
 from swarm.commands.output import size
-from swarm.commands.services.usage_columns import cpu_text
+from swarm.commands.services.tasks import cpu_text, open_ports_text
 from swarm.model.image import image_name
 from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, Role, TaskState, UpdateState
 from swarm.model.usage import TaskUsage
 from swarm.plan.narration import Action, ClusterEvent, Subject
-from swarm.wire.messages.control import NodeView, ServiceView, TaskView
+from swarm.wire.messages.control import NodeView, ServiceView, ServiceWhy, SlotWhy, TaskView
 from swarm.wire.messages.overview import ClusterChanges
 
 LAG_MAX = 1_000
@@ -25,6 +25,10 @@ LAG_MAX = 1_000
 
 COMMAND_LENGTH_MAX = 1_000
 """Characters of a command that are shown with a service's details."""
+NAMES_MAX = 5
+"""Tasks that a group names. The others are counted."""
+GROUPS_MAX = 50
+"""Groups that are shown, those that wait first."""
 
 
 class Tone(StrEnum):
@@ -42,8 +46,6 @@ class Tone(StrEnum):
 
 @frozen
 class ServiceRow:
-    """A service."""
-
     id: str
     name: str
     tone: Tone
@@ -65,8 +67,6 @@ class ServiceRow:
 
 @frozen
 class TaskRow:
-    """A task."""
-
     id: str
     name: str
     tone: Tone
@@ -88,8 +88,6 @@ class TaskRow:
 
 @frozen
 class NodeRow:
-    """A node."""
-
     id: str
     name: str
     tone: Tone
@@ -122,7 +120,6 @@ Row: TypeAlias = ServiceRow | TaskRow | NodeRow | EventRow
 
 
 def service_rows(item: ClusterChanges) -> list[ServiceRow]:
-    """The rows of an item's services."""
     return [service_row(view, is_failing=view.service.id in item.failing) for view in item.services]
 
 
@@ -180,7 +177,6 @@ _TASK_TONES = {
 
 
 def task_row(view: TaskView) -> TaskRow:
-    """The row of a task."""
     task, status = view.task, view.task.status
     state, why = _words(status.state), "" if task.reason is None else task.reason.text
     is_waiting = task.is_live and status.state <= TaskState.PENDING
@@ -200,12 +196,11 @@ def task_row(view: TaskView) -> TaskRow:
         note=status.error or task.wait_text or (why if is_waiting else ""),
         why=why,
         runs=image_name(view.image),
-        ports=", ".join(f"{port.published}:{port.target}/{port.protocol}" for port in status.ports),
+        ports=open_ports_text(status),
     )
 
 
 def node_row(view: NodeView) -> NodeRow:
-    """The row of a node."""
     node = view.node
     found, resources = node.description, node.description.resources
     tone, state = _node_state(view)
@@ -306,4 +301,28 @@ def page_changes(item: ClusterChanges) -> dict[str, Any]:
         "begins": item.begins,
         "more": item.more,
         "now": item.now,
+    }
+
+
+def grouped(why: ServiceWhy) -> dict[str, Any]:
+    """The answer of `svc why`: `notes` on the whole service, `groups` of tasks with the same explanation, and how many groups
+    were left out."""
+    groups: dict[tuple[object, ...], list[SlotWhy]] = {}
+    for slot in why.slots:
+        groups.setdefault((slot.placed, slot.text, slot.advice, slot.nodes), []).append(slot)
+    ordered = sorted(groups.values(), key=lambda slots: (slots[0].placed, -len(slots)))
+    return {
+        "notes": why.notes,
+        "groups": [
+            {
+                "is_placed": slots[0].placed,
+                "names": [slot.task.name for slot in slots[:NAMES_MAX]],
+                "more": max(0, len(slots) - NAMES_MAX),
+                "text": slots[0].text,
+                "advice": slots[0].advice,
+                "nodes": slots[0].nodes,
+            }
+            for slots in ordered[:GROUPS_MAX]
+        ],
+        "left_out": max(0, len(ordered) - GROUPS_MAX),
     }

@@ -21,8 +21,7 @@ from attrs import field, frozen
 
 from swarm.commands.ui.daemon import Daemon
 from swarm.commands.ui.guard import HEADERS, refusal_of
-from swarm.commands.ui.rows import page_changes
-from swarm.commands.ui.why import grouped
+from swarm.commands.ui.rows import grouped, page_changes
 from swarm.executors.base import Stream
 from swarm.http.routes import Route, Routes
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, Takeover, json_response, refusal_response
@@ -49,8 +48,6 @@ LINE_LENGTH_MAX = 4_000
 
 @frozen
 class File:
-    """A file of the page."""
-
     type: str
     data: bytes = field(repr=False)
 
@@ -81,7 +78,6 @@ class Site:
         )
 
     async def answer(self, request: HttpRequest) -> Answer:
-        """The answer to any request."""
         answer = await self._answer(request)
         if isinstance(answer, Takeover):
             return answer

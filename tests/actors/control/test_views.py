@@ -9,7 +9,7 @@ from swarm.actors.control import lookup, views
 from swarm.actors.control.lookup import find_node, find_service, find_task
 from swarm.actors.control.tables import replicas_text
 from swarm.actors.raft.messages import RaftStatusView
-from swarm.commands.services.task_table import _waiting_text
+from swarm.commands.services.tasks import _waiting_text
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import JoinTokens, ManagerStatus, NodeStatus, TaskStatus

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from attrs import evolve
 
-from swarm.commands.compose.keys import SECTIONS, Fate, matrix
+from swarm.commands.compose.keys import SECTIONS, Fate, Key
 from swarm.commands.compose.source.printed import to_yaml
 from swarm.commands.compose.source.syntax import documents
 from swarm.commands.compose.source.text import ComposeError, Text, Value
@@ -167,6 +168,19 @@ a limit of swap without one of memory, a part of a volume without a name."""
 
 KEYS = [(section, key) for section, keys in SECTIONS.items() for key in keys if f"{section}.{key}" not in SECTIONS]
 """Without those whose own sections stand there."""
+
+
+def matrix() -> Iterator[str]:
+    """Yield the lines of the table in `docs/compose.md`: section by section, with equally treated keys in one row."""
+    yield from ("| section | keys | | |", "|---|---|---|---|")
+    for name, section in SECTIONS.items():
+        rows: dict[Key, list[str]] = {}
+        for key, about in section.items():
+            rows.setdefault(about, []).append(f"`{key}`")
+        title = f"`{name}`" if name else "the file itself"
+        for about in sorted(rows, key=lambda about: list(Fate).index(about.fate)):
+            yield f"| {title} | {', '.join(rows[about])} | {about.fate} | {about.way_out} |"
+            title = ""
 
 
 def tree(text: str) -> Any:

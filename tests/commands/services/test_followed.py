@@ -11,8 +11,8 @@ import pytest
 
 from swarm.commands.context import Context
 from swarm.commands.progress import STEADY_S
-from swarm.commands.services import followed as followed_module
-from swarm.commands.services.followed import ATTEMPTS_MAX, followed
+from swarm.commands.services import logs
+from swarm.commands.services.logs import ATTEMPTS_MAX, followed
 from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -42,7 +42,7 @@ class Daemon:
 
 @pytest.fixture(autouse=True)
 def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(followed_module, "pause", lambda seconds: None)
+    monkeypatch.setattr(logs, "pause", lambda seconds: None)
 
 
 def lines(daemon: Daemon, request: FollowLogs = FOLLOW) -> Iterator[bytes]:
@@ -100,7 +100,7 @@ def test_long_lines_are_remembered_briefly() -> None:
 def test_a_service_that_says_nothing_is_followed_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """A change of the leader ended it with an error, as if nothing had been there to follow."""
     now = [0.0]
-    monkeypatch.setattr(followed_module, "monotonic_seconds", lambda: now[0])
+    monkeypatch.setattr(logs, "monotonic_seconds", lambda: now[0])
 
     class Silent(Daemon):
         def stream(self, request: FollowLogs, idle: object = None) -> Iterator[LogItem]:

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 import typer
 
-from swarm.commands.services.many import PER_NODE, confirm_many
+from swarm.commands.services.services import PER_NODE, confirm_many
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus
 from swarm.model.specs import Replicated, ReplicatedJob

@@ -7,8 +7,7 @@ import json
 import pytest
 from attrs import evolve
 
-from swarm.commands.ui.rows import Tone, node_row, page_changes, service_row, task_row
-from swarm.commands.ui.why import GROUPS_MAX, NAMES_MAX, grouped
+from swarm.commands.ui.rows import GROUPS_MAX, NAMES_MAX, Tone, grouped, node_row, page_changes, service_row, task_row
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
 from swarm.model.reasons import Reason, ReasonCode

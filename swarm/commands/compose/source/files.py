@@ -17,6 +17,7 @@ from swarm.commands.compose.source.paths import Read, absolute, rooted
 from swarm.commands.compose.source.syntax import documents
 from swarm.commands.compose.source.text import ComposeError, Text, Value, place_of
 from swarm.commands.compose.source.variables import all_expanded
+from swarm.commands.reading import why_unreadable
 
 ENVIRONMENT_FILE = ".env"
 """Its place is beside the first Compose file; variables that are set where the command is typed win."""
@@ -74,7 +75,7 @@ class _Reading:
             if is_required:
                 self.problems.append(f"{path} cannot be read: {error.strerror}")
         except (OSError, ValueError) as error:
-            self.problems.append(f"{path} cannot be used: {getattr(error, 'strerror', None) or error}")
+            self.problems.append(f"{path} cannot be used: {why_unreadable(error)}")
         return environment
 
     def put_over(
@@ -106,7 +107,7 @@ class _Reading:
                 raise ValueError(f"more than {FILES_MAX} files are included or extended")
             return ComposeFile(path, self.read(path).decode(), dirname(path))
         except (OSError, ValueError) as error:
-            self._refuse(named, f"{path} cannot be read: {getattr(error, 'strerror', None) or error}")
+            self._refuse(named, f"{path} cannot be read: {why_unreadable(error)}")
             return None
 
     def _refuse(self, value: Value, why: str) -> None:

@@ -1,14 +1,45 @@
-"""Reads `x-cluster-spec` of a Compose file's volumes: what Docker's client knows of volumes that drivers make. Pure."""
+"""Reads the additions to a Compose file's volumes. Pure.
+
+`x-copies` asks for copies on other nodes. `x-cluster-spec` is what Docker's client knows of volumes that drivers make.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
 from swarm.commands.compose.place import Place
 from swarm.commands.parse import size_bytes
-from swarm.model.specs import DriverVolumeSpec, Mount, Topology
+from swarm.model.copies import OnLoss
+from swarm.model.durations import duration_s
+from swarm.model.mounts import is_on_one_node, local_volumes
+from swarm.model.specs import ANYWHERE, DriverVolumeSpec, Mount, ServiceSpec, Topology
 from swarm.model.states import Availability, Sharing, VolumeScope
+from swarm.wire.messages.volumes import SetCopies
 
+COPIES = "x-copies"
 SPEC = "x-cluster-spec"
 SECTION = f"volumes.NAME.{SPEC}"
+
+
+def problems(wanted: Iterable[SetCopies], specs: Iterable[ServiceSpec]) -> Iterator[str]:
+    """What keeps services from starting from a copy automatically."""
+    names = {one.name for one in wanted if one.on_loss is OnLoss.COPY}
+    for spec in specs:
+        if not spec.at_most_one and (found := sorted(names & local_volumes(spec))):
+            yield f"service {spec.name} needs x-at-most-one: true, since volume {found[0]} has on_loss: copy"
+
+
+def copies(place: Place, volume: Mount) -> Iterator[SetCopies]:
+    """How the volume is to be copied, if the file says it."""
+    if place.value is None:
+        return
+    if not is_on_one_node(volume) or ANYWHERE in volume.options:
+        place.refuse("only a volume whose data are on one node, and which its tasks follow, has copies")
+    fields = place.fields(f"volumes.NAME.{COPIES}")
+    on_loss = fields["on_loss"].choice(OnLoss, OnLoss.WAIT) if "on_loss" in fields else None
+    yield SetCopies(
+        volume.source, fields["count"].number(1), fields["every"].read(duration_s, None), on_loss, may_create=True
+    )
 
 
 def cluster_spec(place: Place, volume: Mount) -> DriverVolumeSpec:
