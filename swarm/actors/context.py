@@ -268,22 +268,18 @@ class NodeContext:
 
     @property
     def clock(self) -> Clock:
-        """The clock port."""
         return self.ports.clock
 
     @property
     def entropy(self) -> Entropy:
-        """The entropy port."""
         return self.ports.entropy
 
     @property
     def node_id(self) -> NodeId:
-        """This node's ID."""
         return self.file.node_id
 
     @property
     def cluster_id(self) -> ClusterId:
-        """The ID of this node's cluster."""
         return self.file.cluster_id
 
     def save(self, file: NodeFile) -> None:
@@ -337,32 +333,26 @@ class ManagerContext:
 
     @property
     def clock(self) -> Clock:
-        """The clock port."""
         return self.node.clock
 
     @property
     def entropy(self) -> Entropy:
-        """The entropy port."""
         return self.node.entropy
 
     @property
     def meters(self) -> Meters:
-        """The node's measurements."""
         return self.node.meters
 
     @property
     def router(self) -> Router:
-        """The node's router."""
         return self.node.router
 
     @property
     def node_id(self) -> NodeId:
-        """This node's ID."""
         return self.node.node_id
 
     @property
     def cluster_id(self) -> ClusterId:
-        """The ID of this node's cluster."""
         return self.node.cluster_id
 
     def agent_of(self, node_id: NodeId) -> Ref | None:

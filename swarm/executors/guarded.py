@@ -70,15 +70,12 @@ class GuardedExecutor:
         return LeasedController(controller, workload, self.leases)
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        """See `Executor`."""
         return await self.guarded(self._executor.describe(base))
 
     async def known_tasks(self) -> frozenset[TaskId]:
-        """See `Executor`."""
         return await self.guarded(self._executor.known_tasks())
 
     async def discard(self, task_id: TaskId) -> None:
-        """See `Executor`."""
         await self.guarded(self._executor.discard(task_id))
 
     async def run(self) -> None:
@@ -138,15 +135,12 @@ class GuardedNetworking:
         self._guarded = guarded
 
     async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
-        """See `Networking`."""
         await self._guarded(self._networking.connect(place, peers))
 
     async def disconnect(self, number: int) -> None:
-        """See `Networking`."""
         await self._guarded(self._networking.disconnect(number))
 
     async def connected(self) -> frozenset[int]:
-        """See `Networking`."""
         return frozenset(await self._guarded(self._networking.connected()))
 
     async def asker(self, number: int, address: str) -> Asker | None:
@@ -164,6 +158,5 @@ class GuardedBalancing(GuardedNetworking):
     """The same for one that is `Balancing` too."""
 
     async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
-        """See `Balancing`."""
         assert isinstance(self._networking, Balancing), "others get the plain class"
         await self._guarded(self._networking.balance(place, services))

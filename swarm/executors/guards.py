@@ -16,11 +16,9 @@ class Guarding:
         self._guards: dict[TaskId, Guard] = {}
 
     def since_boot(self) -> float:
-        """See `Leasing`."""
         return guards.since_boot()
 
     async def lease(self, workload: Workload, until: float) -> None:
-        """See `Leasing`."""
         known = self._guards.get(workload.task_id)
         if known is not None and known.is_alive:
             known.set(until)
@@ -35,7 +33,6 @@ class Guarding:
         await threads.run_sync(guards.end_others, workload.task_id, made.pid)
 
     async def end_lease(self, workload: Workload) -> None:
-        """See `Leasing`."""
         known = self._guards.pop(workload.task_id, None)
         if known is not None:
             known.end()

@@ -65,7 +65,6 @@ class LeasedController:
         self._leases = leases
 
     async def prepare(self) -> None:
-        """As for any task."""
         await self.inner.prepare()
 
     async def start(self) -> Running:
@@ -78,13 +77,11 @@ class LeasedController:
         return running
 
     async def wait(self) -> Exit:
-        """How the task ended."""
         self._leases.hold(self._workload)
         exit = await self.inner.wait()
         return await self._over(exit)
 
     async def shutdown(self) -> Exit:
-        """Stop it."""
         return await self._over(await self.inner.shutdown())
 
     async def _over(self, exit: Exit) -> Exit:
@@ -93,15 +90,12 @@ class LeasedController:
         return evolve(exit, detail=CUT_OFF) if was_cut_off else exit
 
     async def terminate(self) -> None:
-        """Kill it."""
         await self.inner.terminate()
         await self._leases.ended(self._workload)
 
     async def remove(self) -> None:
-        """Remove it."""
         await self.inner.remove()
         await self._leases.ended(self._workload)
 
     def logs(self, options: LogOptions) -> AsyncIterator[LogLine]:
-        """Its output."""
         return self.inner.logs(options)

@@ -306,7 +306,6 @@ class Agent(EnteredAgent):
     # --- what others ask -------------------------------------------------------------------------------------------
     @on(GetAgentStatus)
     def status(self, request: GetAgentStatus, turn: Turn[AgentStatus]) -> None:
-        """The agent's present state."""
         session = self._session
         status = AgentStatus(
             registered=session is not None,

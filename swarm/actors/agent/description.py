@@ -1,4 +1,4 @@
-"""Describes this machine as its executors see it, and looks again regularly, since runtimes come and go.
+"""Describes this machine as its executors see it, and asks them again regularly, since runtimes come and go.
 
 When a runtime does not answer, its kind is taken out of the description, so that no new tasks of that kind are placed
 here. It is also listed as silent, and the managers replace its tasks if that lasts. The rest of the description stays:
@@ -24,7 +24,7 @@ log = logging.getLogger("swarm.agent")
 TIMEOUT_S = 5.0
 """An executor that does not describe itself within this time counts as silent."""
 PAUSE_S = 20.0
-"""Seconds between two looks at the machine."""
+"""Seconds between two descriptions of the machine."""
 SILENT_PAUSE_S = 1.0
 """The same while an executor is silent that has answered before: tasks may be waiting for it. One that never has is asked
 at growing intervals, since after a boot an engine often starts later than the node."""
@@ -46,7 +46,7 @@ class Describer:
         self._first_described_at = math.inf
         self._takes_tasks = True
         self._news = trio.Event()
-        """Set when the next look should not wait."""
+        """Set when the next description should not wait."""
 
     def take_tasks(self, takes: bool) -> None:
         """Set whether new tasks may be placed here. While they may not, the managers are shown a machine without
@@ -56,12 +56,12 @@ class Describer:
             self._news.set()
 
     def hurry(self) -> None:
-        """Look again soon, because a runtime did not answer."""
+        """Describe it again soon, because a runtime did not answer."""
         if trio.current_time() >= self._described_at + SILENT_PAUSE_S:
             self._news.set()
 
     def describe_again(self) -> None:
-        """Look at once: something other than a runtime has changed."""
+        """Describe it at once: something other than a runtime has changed."""
         self._news.set()
 
     async def describe(self) -> NodeDescription:
@@ -77,7 +77,7 @@ class Describer:
                     self._answered.add(kind)
                 except ExecutorError as error:
                     silent[kind] = str(error)
-        self._tell(silent)
+        self._log_changes(silent)
         self._silent = silent
         whole = completed(description, self.newest) if silent else description
         self.newest = evolve(whole, silent=tuple(sorted(silent)))
@@ -94,13 +94,13 @@ class Describer:
         return await self.describe() if is_old else self._said
 
     async def pause(self) -> None:
-        """Wait until the next look is due."""
+        """Wait until the next description is due."""
         with trio.move_on_at(self._described_at + self.pause_s):
             await self._news.wait()
 
     @property
     def pause_s(self) -> float:
-        """Seconds between two looks when nothing happens."""
+        """Seconds between two descriptions when nothing happens."""
         if not self._silent:
             return PAUSE_S
         silent_s = 0.0 if self._answered & self._silent.keys() else self._described_at - self._first_described_at
@@ -108,10 +108,10 @@ class Describer:
 
     @property
     def notes(self) -> tuple[str, ...]:
-        """The kinds of task that could not run here at the last look, each with the reason."""
+        """The kinds of task that could not run here at the last description, each with the reason."""
         return tuple(silence_note(kind, why) for kind, why in self._silent.items())
 
-    def _tell(self, silent: dict[str, str]) -> None:
+    def _log_changes(self, silent: dict[str, str]) -> None:
         """Log each change once."""
         for kind, why in silent.items():
             if self._silent.get(kind) != why:

@@ -218,7 +218,6 @@ class Managers:
         return connection.link.ref(name) if isinstance(connection, _Served) else self.router.local(name)
 
     async def ask_leader(self, to: str, request: Request[R], *, timeout_s: float) -> R:
-        """The answer of the leader's actor `to`."""
         return await (await self.leader_actor(to)).ask(request, timeout_s=timeout_s)
 
     async def follow_leader(

@@ -42,7 +42,6 @@ class LeaseKeeper:
         """Set when a task has a new lease, or was refused one."""
 
     async def admit(self, workload: Workload) -> None:
-        """See `Leases`."""
         executor, id = self._executor(workload), workload.task_id
         self._refused.pop(id, None)
         self.hold(workload)
@@ -57,18 +56,15 @@ class LeaseKeeper:
         raise TemporaryError("it waits for the managers' leave, since it must never run twice: they do not answer")
 
     def hold(self, workload: Workload) -> None:
-        """See `Leases`."""
         if workload.task_id not in self._held:
             self._held[workload.task_id] = workload
             self._wanted.set()
 
     def is_over(self, workload: Workload) -> bool:
-        """See `Leases`."""
         until = self._until.get(workload.task_id)
         return until is not None and self._executor(workload).since_boot() >= until
 
     async def ended(self, workload: Workload) -> None:
-        """See `Leases`."""
         for known in (self._held, self._until, self._refused):
             known.pop(workload.task_id, None)
         await self._executor(workload).end_lease(workload)

@@ -177,7 +177,6 @@ class Reporter(Actor):
 
     @on(GetStatuses)
     def statuses(self, request: GetStatuses, turn: Turn[dict[TaskId, TaskStatus]]) -> dict[TaskId, TaskStatus]:
-        """The newest status of every task."""
         return dict(self.newest)
 
     def _go_on(self, done: _Done) -> None:

@@ -39,9 +39,7 @@ class ManagerConnection(Protocol):
     """A connection to a manager."""
 
     @property
-    def node_id(self) -> NodeId:
-        """The manager's node ID."""
-        ...
+    def node_id(self) -> NodeId: ...
 
     @property
     def dispatcher(self) -> Ref:

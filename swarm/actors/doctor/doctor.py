@@ -66,7 +66,6 @@ class Doctor(OperatorsActor):
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
-        self._manager = manager
         self._entropy = manager.entropy
         self._turn = trio.Lock()
         """Held during an examination."""

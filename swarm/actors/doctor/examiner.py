@@ -133,7 +133,6 @@ class Examiner(Actor):
 
     @on(TryWays)
     def try_ways(self, request: TryWays, turn: Turn[WayFacts]) -> None:
-        """Try the ways to other nodes."""
         self.answer_in_job(turn, self._try_ways, request)
 
     async def _try_ways(self, request: TryWays) -> WayFacts:

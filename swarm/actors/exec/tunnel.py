@@ -36,7 +36,6 @@ class TunnelStream(trio.abc.HalfCloseableStream):
         await trio.lowlevel.checkpoint()
 
     async def send_eof(self) -> None:
-        """End this direction."""
         await self._input.send(ProgramInput(is_end=True))
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:

@@ -146,7 +146,6 @@ def usable_root(certificate: bytes, key: bytes | None, now: float) -> bytes:
 
 
 def unusable_root(why: str) -> SwarmError:
-    """The error for such a root."""
     return SwarmError(ErrorCode.INVALID, f"this certificate cannot be the cluster's root: {why}")
 
 

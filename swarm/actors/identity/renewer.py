@@ -150,7 +150,6 @@ class Renewer(Actor):
 
     @on(GetRenewal)
     def view(self, _request: GetRenewal, _turn: Turn[RenewalView]) -> RenewalView:
-        """The present state of the renewal."""
         return RenewalView(Instant(self._peer.expires_at), self._failures, self._problem)
 
     def _begin(self, round: int) -> None:

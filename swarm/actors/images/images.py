@@ -206,7 +206,6 @@ class Images(OperatorsActor):
     # --- operators -------------------------------------------------------------------------------------------------
     @on(api.ListImages)
     def list_images(self, request: api.ListImages, turn: Turn[tuple[api.ImageView, ...]]) -> None:
-        """List all images."""
         self._read(turn, False, lambda view: tuple([self._view(view, one) for one in images_of(view)]))
 
     def _view(self, view: StoreView, one: ClusterImage) -> api.ImageView:

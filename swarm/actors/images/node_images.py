@@ -243,14 +243,12 @@ class NodeImages:
 
     # --- for the executor ------------------------------------------------------------------------------------------
     def described(self, base: NodeDescription) -> NodeDescription:
-        """See `ClusterImages`."""
         if not self._port:
             return base
         images = tuple([image for _, (image, _) in sorted(self._held.items())])
         return evolve(base, images=images, images_port=self._port)
 
     async def bring(self, image: str) -> BroughtImage | None:
-        """See `ClusterImages`."""
         name, _, digest = image.partition("@")
         name = with_tag(name)
         known, id = self._held.get(digest, (None, ""))
@@ -273,7 +271,6 @@ class NodeImages:
         return BroughtImage(result["image"]["id"], name)
 
     async def is_held(self, image: str) -> bool:
-        """See `ClusterImages`."""
         digest = image.partition("@")[2]
         if not digest or digest in self._held:
             return bool(digest)
@@ -281,7 +278,6 @@ class NodeImages:
         return found is not None and bool(found.holders)
 
     async def login(self, image: str) -> RegistryLogin | None:
-        """See `ClusterImages`."""
         try:
             found = await self._ask_leader(GetRegistryLogin(host_of(image)))
         except SwarmError as error:

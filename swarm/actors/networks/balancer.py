@@ -55,7 +55,6 @@ class BalancerActor(Actor):
 
     @on(ServicesChanged)
     def services_changed(self, message: ServicesChanged, turn: Turn[None]) -> None:
-        """Serve the network as it is now."""
         network = message.network.casefold()
         if network not in self._served:
             apply, ended, report = (

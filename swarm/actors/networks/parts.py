@@ -93,7 +93,6 @@ class NetworkRecord:
         """Names of networks whose changes are not on disk, including removed ones."""
 
     def changed(self, name: str) -> None:
-        """The network has changed, or is gone."""
         self._unsaved[name] = None
         if not self._is_planned:
             self._is_planned = True

@@ -47,7 +47,6 @@ class DriverVolumes(FollowedActor[api.DriverTasks]):
         """Calls of this leader's own time that no node was allowed to begin yet."""
 
     async def started(self) -> None:
-        """Follow the store."""
         self.keep_subscribed(self._store, WatchStore(frozenset({Kind.DRIVER_VOLUME})), window=WATCH_WINDOW)
         self.after(SIGN_S, self._tell_again)
 

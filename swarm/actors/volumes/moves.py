@@ -38,7 +38,6 @@ class VolumeMoves(FollowedActor[api.VolumeTasks]):
         self._is_moving = True
 
     async def started(self) -> None:
-        """Follow the store."""
         self.keep_subscribed(self._store, WatchStore(frozenset({Kind.VOLUME, Kind.NODE})), window=WATCH_WINDOW)
         self.after(SIGN_S, self._tell_again)
 

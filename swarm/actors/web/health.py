@@ -20,7 +20,6 @@ class Health:
         self._read_status = read_status
 
     def routes(self) -> Iterable[Route]:
-        """Their paths."""
         yield Route("GET", "/health", self.health)
         yield Route("GET", "/ready", self.ready)
 

@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 IDLE_S = 600.0
 """More than the longest usual time between two scrapes."""
 TICK_S = 0.1
-"""Seconds between looks at the event loop's delay."""
+"""Seconds between measurements of the event loop's delay."""
 WINDOW = 1024
 """Committed batches that may wait while the tasks are counted for the first time."""
 RETRY_S = 1.0
@@ -169,7 +169,6 @@ class Scrapes:
         self._metrics = metrics
 
     def routes(self) -> Iterable[Route]:
-        """Their paths."""
         yield Route("GET", "/metrics", self.metrics)
         yield Route("GET", "/metrics/{file}", self.file)
 

@@ -49,7 +49,6 @@ class Pages:
         self._names = frozenset(name.lower() for name in found if name)
 
     async def answer(self, request: HttpRequest) -> Answer:
-        """The answer to a client."""
         refusal = refusal_of_stranger(request, self._names)
         if refusal is not None:
             return refusal

@@ -32,7 +32,6 @@ async def open_archive(engine: EngineCalls, container: str, copy: Copy) -> Archi
 
 
 async def file_stat(engine: EngineCalls, container: str, path: str) -> FileStat | None:
-    """What the path leads to."""
     for _ in range(LINKS_MAX):
         connection = await engine.hijack(
             "HEAD", f"/containers/{container}/archive?path={quote(path, safe='/')}", ("Connection: close",)

@@ -193,15 +193,12 @@ class DockerController:
 
     # --- what users do inside ----------------------------------------------------------------------------------------
     async def run_program(self, program: Program) -> RunningProgram:
-        """Start a program in the container."""
         return await self._services.programs.run(self._name, program)
 
     async def copy(self, copy: Copy) -> RunningProgram:
-        """Read or write files of the container."""
         return await open_archive(self._services.programs.engine, self._name, copy)
 
     async def file_stat(self, path: str) -> FileStat | None:
-        """What the path leads to in the container."""
         return await file_stat(self._services.programs.engine, self._name, path)
 
     # --- helpers ---------------------------------------------------------------------------------------------------

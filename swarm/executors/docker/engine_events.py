@@ -45,7 +45,6 @@ class Changes:
         return task_id in self._waiting
 
     def notify(self, task_id: TaskId) -> None:
-        """Wake the waiters of this task."""
         waiting = self._waiting.pop(task_id, None)
         if waiting is not None:
             waiting.set()

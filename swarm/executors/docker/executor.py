@@ -204,19 +204,15 @@ class DockerExecutor(Guarding):
         self._changes.notify(task_id)
 
     async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
-        """See `Networks.connect`."""
         await self._networks.connect(place, peers)
 
     async def disconnect(self, number: int) -> None:
-        """See `Networks.disconnect`."""
         await self._networks.disconnect(number)
 
     async def connected(self) -> frozenset[int]:
-        """See `Networks.connected`."""
         return await self._networks.connected()
 
     async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
-        """See `Networks.balance`."""
         await self._networks.balance(place, services)
 
     def tell_guests(self, changed: Callable[[], None]) -> None:
@@ -224,11 +220,9 @@ class DockerExecutor(Guarding):
         self._networks.guests.changed = changed
 
     async def asker(self, number: int, address: str) -> Asker | None:
-        """See `Askers.find`."""
         return await self._askers.find(number, address)
 
     async def process_on(self, number: int) -> tuple[int, str]:
-        """See `Askers.process_on`."""
         return await self._askers.process_on(number)
 
     async def why_no_image(self, image: str) -> str:

@@ -42,12 +42,10 @@ def hostname_of(found: Mapping[str, Any]) -> str:
 
 
 def is_running(found: dict[str, Any]) -> bool:
-    """Whether an inspected container has processes."""
     return found["State"]["Status"] not in WITHOUT_PROCESSES
 
 
 def exit_of(state: dict[str, Any]) -> Exit:
-    """The exit of a container that has ended."""
     code = int(state["ExitCode"])
     if state.get("OOMKilled") and code == KILLED:  # set when any of its processes was killed, at any time
         return Exit(code, OUT_OF_MEMORY)

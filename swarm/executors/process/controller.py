@@ -136,7 +136,6 @@ class ProcessController:
         return Output(layout, options, self._remains.has_ended, partial(witness.sees_more, layout))
 
     async def run_program(self, program: Program) -> ProgramBeside:
-        """Start a program beside the task."""
         self._refuse_ended()
         return self._neighbourhood.run(program)
 
@@ -146,7 +145,6 @@ class ProcessController:
         return self._neighbourhood.copy(copy)
 
     async def file_stat(self, path: str) -> FileStat | None:
-        """What the path leads to."""
         return self._neighbourhood.file_stat(path)
 
     def _refuse_ended(self) -> None:

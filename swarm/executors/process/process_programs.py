@@ -81,7 +81,6 @@ class Neighbourhood:
     open_files: int = 0
 
     def run(self, program: Program) -> ProgramBeside:
-        """Start a program."""
         if program.privileged:
             raise ExecutorError("a plain process has no container to get out of: `--user root` gives all that there is")
         terminal = (TERMINAL_KIND,) if program.has_terminal else ()
@@ -119,7 +118,6 @@ class Neighbourhood:
         return self.run(Program(("tar", "-C", directory or "/", "-cf", "-", "--", name or ".")))
 
     def file_stat(self, path: str) -> FileStat | None:
-        """What the path leads to."""
         place = self._place(path)
         found = disk.facts(place)
         return None if found is None else FileStat(place.rpartition("/")[2], disk.is_directory(place))

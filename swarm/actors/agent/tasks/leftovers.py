@@ -29,12 +29,12 @@ from swarm.wire.messages.dispatcher import FindGoneNodes, ForeignNode
 log = logging.getLogger("swarm.agent")
 
 PERIOD_S = 60.0
-"""Seconds between two looks, since a node may be removed at any time."""
+"""Seconds between two checks, since a node may be removed at any time."""
 RETRY_S = 10.0
-"""Seconds to the next look when no manager answered."""
+"""Seconds to the next check when no manager answered."""
 ASK_TIMEOUT_S = 10.0
 FIRST_CHECK_S_MAX = 5.0
-"""New tasks wait at most this long for the first look, since their predecessors may still write to the same volume."""
+"""New tasks wait at most this long for the first check, since their predecessors may still write to the same volume."""
 NAMES_MAX = 5
 RUNTIME_RETRY_S = 30.0
 """Seconds until a runtime that did not answer is asked again."""
@@ -51,7 +51,7 @@ class StrayKeeper:
         self._checked = trio.Event()
 
     async def run(self) -> None:
-        """Look at regular intervals."""
+        """Check at regular intervals."""
         while True:
             try:
                 await self.check()
@@ -62,7 +62,7 @@ class StrayKeeper:
                 await trio.sleep(PERIOD_S)
 
     async def first_check(self) -> None:
-        """Wait for the first look, for `FIRST_CHECK_S_MAX` at most."""
+        """Wait for the first check, for `FIRST_CHECK_S_MAX` at most."""
         with trio.move_on_after(FIRST_CHECK_S_MAX):
             await self._checked.wait()
         self._checked.set()

@@ -117,7 +117,6 @@ class TaskActor(Actor):
 
     @property
     def id(self) -> TaskId:
-        """The task's ID."""
         return self.workload.task_id
 
     async def started(self) -> None:
@@ -156,7 +155,6 @@ class TaskActor(Actor):
             await self._drive()
 
     async def _ended(self, run: _Run, outcome: Outcome) -> None:
-        """Note the outcome and take the next step."""
         if self._run is not run:
             return  # cancelled: the outcome of the newer operation counts
         self._run = None
@@ -249,7 +247,6 @@ class TaskActor(Actor):
         return FAREWELL_S if self.status.addresses or mesh_ports(self.workload.spec) else 0.0
 
     def _cancel(self) -> None:
-        """Cancel the operation under way."""
         run, self._run = self._run, None
         if run is not None and run.cancel is not None:
             run.cancel.cancel()

@@ -52,7 +52,6 @@ class KnownTask:
 
     @property
     def status(self) -> TaskStatus:
-        """The newest status."""
         return self.recorded_status if self.actor is None else self.actor.status
 
 

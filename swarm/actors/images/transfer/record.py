@@ -85,7 +85,6 @@ class Record:
         self._save()
 
     def drop(self, digest: str) -> None:
-        """Forget an image."""
         if self._images.pop(digest, None) is not None:
             self._save()
 

@@ -315,7 +315,6 @@ class Transfer:
         self.record.put_all([evolve(one, used_at=now) for one in map(self.record.find, digests) if one is not None])
 
     async def unused(self) -> list[UnusedImage]:
-        """See `LocalEngine.unused_images`."""
         return await self._engine.unused_images(self._login.place)
 
     async def disk(self) -> str:

@@ -100,7 +100,6 @@ class Askers:
 
 
 def asker_of(found: dict[str, Any]) -> Asker:
-    """The settings of an inspected container."""
     names = found["NetworkSettings"]["Networks"]
     numbers = (name.removeprefix(BRIDGE_PREFIX) for name in names if name.startswith(BRIDGE_PREFIX))
     host = found["HostConfig"]

@@ -110,7 +110,6 @@ class Hijacked:
             raise TemporaryError(f"the Docker Engine answered {self._head[:80]!r}, which is not HTTP") from None
 
     def header(self, name: str) -> str:
-        """A header's value."""
         lines = self._head.decode("latin-1").split("\r\n")
         fields = (line.partition(":") for line in lines[1:])
         return header(tuple((key, value.strip()) for key, _, value in fields), name)

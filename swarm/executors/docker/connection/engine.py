@@ -87,7 +87,6 @@ class Engine:
 
     @property
     def address(self) -> str:
-        """The address at which the engine listens."""
         return address_of(self._env)
 
     async def dial(self) -> trio.abc.HalfCloseableStream | None:
