@@ -31,7 +31,7 @@ def hand_over(workload: Workload, *, user_id: int, group_id: int, mode: int, fir
     """
     for use in workload.spec.task.files:
         path = workload.path_of(use)
-        owner = (user_id if use.uid is None else use.uid, group_id if use.gid is None else use.gid)
+        owner = user, group = (user_id if use.uid is None else use.uid, group_id if use.gid is None else use.gid)
         wanted = mode if use.mode is None else use.mode
         try:
             disk.set_mode(path, wanted)
@@ -42,7 +42,7 @@ def hand_over(workload: Workload, *, user_id: int, group_id: int, mode: int, fir
             if use.uid is None and use.gid is None and wanted & READABLE_BY_ALL:
                 continue
             raise ExecutorError(
-                f"{use.kind} {use.name} cannot belong to user {owner[0]}, group {owner[1]}: this node does not run as root "
+                f"{use.kind} {use.name} cannot belong to user {user}, group {group}: this node does not run as root "
                 "and may not give files away; run it as root, or name neither an owner nor a mode"
             ) from None
         except OSError as error:

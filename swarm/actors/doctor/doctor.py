@@ -17,7 +17,7 @@ from attrs import frozen
 import swarm
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.lookup import find_node, the_cluster
-from swarm.actors.control.requests import OperatorsActor
+from swarm.actors.control.requests import OperatorsActor, ending
 from swarm.actors.doctor.asking import NODES_AT_ONCE, ask, examine
 from swarm.actors.doctor.examiner import ask_all
 from swarm.actors.doctor.service_trials import used_services
@@ -77,15 +77,12 @@ class Doctor(OperatorsActor):
         turn.sink.on_close(scope.cancel)
 
     async def _examine(self, request: ExamineCluster, sink: Sink[Examination]) -> None:
-        try:
+        with ending(sink):
             if self._turn.locked():
                 sink.offer(Examination(0, 0))
             async with self._turn:
                 result = await self._result(request, sink)
             await sink.send(result)
-            sink.close()
-        except SwarmError as error:
-            sink.fail(error)
 
     async def _result(self, request: ExamineCluster, sink: Sink[Examination]) -> Examination:
         view = await self._barrier()

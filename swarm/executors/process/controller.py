@@ -180,13 +180,14 @@ class ProcessController:
         launch = self._launch()
         self._furnish(launch)
         layout = self._remains.layout
-        opened: list[int] = []
+        opened: dict[int, int] = {}
+        """The open files, by the descriptor that the shell gets for each."""
         try:
-            opened += [disk.open_append(layout.record)]
-            if not disk.try_lock(opened[0]):
+            opened[RECORD_FD] = disk.open_append(layout.record)
+            if not disk.try_lock(opened[RECORD_FD]):
                 return ""
-            for stream in (Stream.STDOUT, Stream.STDERR):
-                opened.append(disk.open_append(layout.output(stream)))
+            for descriptor, stream in ((1, Stream.STDOUT), (2, Stream.STDERR)):
+                opened[descriptor] = disk.open_append(layout.output(stream))
                 if launch.account is not None:  # programs that log to /dev/stdout open the file by its name
                     disk.give_to(layout.output(stream), launch.account.user_id, launch.account.group_id)
             self._remains.witness.begin(layout)
@@ -200,15 +201,14 @@ class ProcessController:
             arguments = _stage(launch, layout, group).arguments(processes.catchable_signals())
             if any(text.startswith("memory:") for text in group.unenforced):
                 disk.append_bytes(layout.record, f"memory {launch.limit_memory_bytes}\n".encode())
-            fds = {RECORD_FD: opened[0], 1: opened[1], 2: opened[2]}
-            processes.spawn(processes.Spawn(arguments, launch.env, fds))
+            processes.spawn(processes.Spawn(arguments, launch.env, opened))
         except OSError as error:
             if error.errno == errno.E2BIG:
                 raise ExecutorError("its arguments and environment are longer than this machine allows") from None
             why = "no room for more processes" if error.errno == errno.EAGAIN else error.strerror or error
             raise TemporaryError(f"cannot start a process: {why}") from None
         finally:
-            disk.close(opened)
+            disk.close([*opened.values()])
         return _limit_note(group.unenforced)
 
     def _furnish(self, launch: Launch) -> None:

@@ -25,9 +25,9 @@ LIMITS = Limits(connections=100, idle_s=10.0)
 """Any program of this machine can connect."""
 UPLOADS_MAX = 50
 NAME_BYTES = 8
-_READ = re.compile(r"/v2/.+/(manifests|blobs)/(sha256:[0-9a-f]{64})")
-_MANIFEST = re.compile(r"/v2/.+/manifests/([^/]+)")
-_RANGE = re.compile(r"bytes=(\d+)-(\d*)")
+_READ = re.compile(r"/v2/.+/(?P<kind>manifests|blobs)/(?P<digest>sha256:[0-9a-f]{64})")
+_MANIFEST = re.compile(r"/v2/.+/manifests/(?P<tag>[^/]+)")
+_RANGE = re.compile(r"bytes=(?P<start>\d+)-\d*")
 INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
 
@@ -63,9 +63,9 @@ class Registry:
             return json_response({})
         found = _READ.fullmatch(path)
         if found is not None and request.method in ("GET", "HEAD"):
-            return await self._read(request, found[1] == "manifests", found[2])
+            return await self._read(request, found["kind"] == "manifests", found["digest"])
         if manifest := _MANIFEST.fullmatch(path):
-            return await self._take_manifest(request, path, manifest[1])
+            return await self._take_manifest(request, path, manifest["tag"])
         place, slash, name = path.partition("/blobs/uploads/")
         return await self._take_layer(request, place, name) if slash else _failure(404, "UNSUPPORTED", "unknown path")
 
@@ -82,8 +82,8 @@ class Registry:
             return _failure(404, "BLOB_UNKNOWN", "not here")  # a push asks so, before it sends a layer
         kind = type_of(json.loads(await blob.content())) if is_manifest else "application/octet-stream"
         start, status = 0, 200
-        if (wanted := _RANGE.fullmatch(request.header("Range"))) and int(wanted[1]) < blob.size:
-            start, status = int(wanted[1]), 206
+        if (wanted := _RANGE.fullmatch(request.header("Range"))) and int(wanted["start"]) < blob.size:
+            start, status = int(wanted["start"]), 206
         headers = [("Content-Type", kind), ("Docker-Content-Digest", digest)]
         headers += [("Content-Length", str(blob.size - start)), ("Accept-Ranges", "bytes")]
         if status == 206:
