@@ -70,16 +70,16 @@ def ran(arguments: Sequence[str]) -> bool:
     if not copy:
         connection.close()
         return False
-    told = _pass_on(copy)
+    passed_on = _pass_on(copy)
     try:
         connection.settimeout(None)
         connection.sendall(START)  # without this, nothing happens: no command runs twice
         code = connection.recv(16)
     except OSError:
         code = b""
-    if not code and told:  # it ended as this process would have
-        _signal.signal(told[-1], _signal.SIG_DFL)
-        os.kill(os.getpid(), told[-1])
+    if not code and passed_on:  # it ended as this process would have
+        _signal.signal(passed_on[-1], _signal.SIG_DFL)
+        os.kill(os.getpid(), passed_on[-1])
     if not code:
         sys.stderr.write("error: the command was killed, and may have taken effect: check before repeating it\n")
         sys.stderr.flush()
@@ -139,10 +139,10 @@ def _integers(numbers: Sequence[int]) -> bytes:
 def _pass_on(copy: int) -> list[int]:
     """Pass signals on to the copy from here on, which are added to what is returned. When this process is killed, the copy sees
     that it has gone."""
-    told: list[int] = []
+    passed_on: list[int] = []
 
     def tell(number: int, frame: FrameType | None) -> None:
-        told.append(number)
+        passed_on.append(number)
         _kill(copy, number)
 
     def stop(number: int, frame: FrameType | None) -> None:
@@ -153,7 +153,7 @@ def _pass_on(copy: int) -> list[int]:
     for number in (*PASSED_ON, _signal.SIGTSTP):
         if _signal.getsignal(number) != _signal.SIG_IGN:  # as for background jobs of a script
             _signal.signal(number, stop if number == _signal.SIGTSTP else tell)
-    return told
+    return passed_on
 
 
 def _kill(process: int, number: int) -> None:
