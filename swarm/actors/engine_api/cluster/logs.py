@@ -12,8 +12,7 @@ import trio
 from attrs import evolve, frozen
 
 from swarm.actors.engine_api.cluster.answers import is_on, read_time
-from swarm.actors.engine_api.cluster.cluster import ClusterClient
-from swarm.docker_api.directory import ObjectIndex
+from swarm.actors.engine_api.cluster.reads import Handlers
 from swarm.docker_api.times import time_text
 from swarm.executors.base import LineEnd, Stream
 from swarm.http.routes import Route
@@ -48,26 +47,20 @@ class _Form:
     """The task that notes are attributed to, since clients expect one for each line."""
 
 
-class Logs:
-    """The handlers."""
-
-    def __init__(self, cluster: ClusterClient) -> None:
-        self._cluster = cluster
-
+class Logs(Handlers):
     def routes(self) -> Iterable[Route]:
         yield Route("GET", "/services/{id}/logs", self.of_service)
         yield Route("GET", "/tasks/{id}/logs", self.of_task)
 
     async def of_service(self, request: HttpRequest) -> Answer:
         """The output of a service's tasks, in order of time."""
-        directory = ObjectIndex(await self._cluster.view())
+        directory = await self._directory()
         service = directory.service(request.parameters["id"])
         tasks = directory.view.tasks_of_service(service.id)
         return self._answer(request, service.id, service.spec, next((each for each in tasks if each.node_id), None))
 
     async def of_task(self, request: HttpRequest) -> Answer:
-        """The output of one task."""
-        directory = ObjectIndex(await self._cluster.view())
+        directory = await self._directory()
         task = directory.task(request.parameters["id"])
         return self._answer(request, task.id, directory.view.spec_of(task), task)
 

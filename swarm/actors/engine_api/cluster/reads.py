@@ -40,11 +40,19 @@ STATES = {state.name.lower(): state for state in TaskState}
 MEMBERSHIPS = {membership.name.lower(): membership for membership in Membership}
 
 
-class Reads:
-    """The handlers."""
+class Handlers:
+    """Base of all groups of handlers. Writes, too, begin by reading the objects that a request names."""
 
     def __init__(self, cluster: ClusterClient) -> None:
         self._cluster = cluster
+
+    async def _directory(self) -> ObjectIndex:
+        return ObjectIndex(await self._cluster.view())
+
+
+class Reads(Handlers):
+    def __init__(self, cluster: ClusterClient) -> None:
+        super().__init__(cluster)
         self._texts = Texts()
         self._services: KeptList[Service] = KeptList()
 
@@ -66,9 +74,6 @@ class Reads:
             reads = _Files(self._cluster, kind)
             yield Route("GET", f"/{kind}s", reads.list)
             yield Route("GET", f"/{kind}s/{{id}}", reads.one)
-
-    async def _directory(self) -> ObjectIndex:
-        return ObjectIndex(await self._cluster.view())
 
     # --- services and tasks ----------------------------------------------------------------------------------------
     async def services(self, request: HttpRequest) -> Answer:
@@ -201,11 +206,11 @@ class Reads:
         return json_response(shown)
 
 
-class _Files:
+class _Files(Handlers):
     """The handlers for secrets or configs."""
 
     def __init__(self, cluster: ClusterClient, kind: FileKind) -> None:
-        self._cluster = cluster
+        super().__init__(cluster)
         self._kind = kind
 
     async def list(self, request: HttpRequest) -> Answer:
@@ -213,7 +218,7 @@ class _Files:
         filters = read_filters(request.value("filters"), "id", "name", "names", "label")
         found = [
             file
-            for file in ObjectIndex(await self._cluster.view()).files(self._kind)
+            for file in (await self._directory()).files(self._kind)
             if filters.begins("id", file_id(file))
             and filters.begins("name", file.name)
             and filters.some("names", file.name.__eq__)
@@ -222,7 +227,7 @@ class _Files:
         return listed(found, lambda file: compact(file_json(file)))
 
     async def one(self, request: HttpRequest) -> Answer:
-        directory = ObjectIndex(await self._cluster.view())
+        directory = await self._directory()
         return json_response(file_json(directory.file(self._kind, request.parameters["id"])))
 
 

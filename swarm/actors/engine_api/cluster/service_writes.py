@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from swarm.actors.engine_api.cluster.answers import read_version, with_body
-from swarm.actors.engine_api.cluster.cluster import ClusterClient
+from swarm.actors.engine_api.cluster.reads import Handlers
 from swarm.actors.engine_api.refusals import in_words_of_docker
 from swarm.docker_api.came import Came
 from swarm.docker_api.directory import ObjectIndex
@@ -36,12 +36,7 @@ NO_ROLLBACK = "none"
 """What `docker` 29 sends with an ordinary update."""
 
 
-class ServiceWrites:
-    """The handlers."""
-
-    def __init__(self, cluster: ClusterClient) -> None:
-        self._cluster = cluster
-
+class ServiceWrites(Handlers):
     def routes(self) -> Iterable[Route]:
         return (
             Route("POST", "/services/create", with_body(self.create)),
@@ -51,7 +46,7 @@ class ServiceWrites:
 
     async def create(self, request: HttpRequest, body: object) -> Answer:
         """Create a service. One without a name gets that of its image, and some random characters."""
-        directory = ObjectIndex(await self._cluster.view())
+        directory = await self._directory()
         spec = _with_login(read_service(body, BLANK, directory), _login(request))
         if not spec.name:
             spec = evolve(spec, name=f"{_short_image(spec)}-{self._cluster.node.entropy.new()[:SUFFIX_LENGTH]}")
@@ -67,7 +62,7 @@ class ServiceWrites:
         if rollback not in ("", NO_ROLLBACK, PREVIOUS):
             return Refusal(400, f"invalid rollback option {brief(rollback)}: write {PREVIOUS} or {NO_ROLLBACK}")
         for tries_left in reversed(range(UPDATE_TRIES)):
-            directory = ObjectIndex(await self._cluster.view())
+            directory = await self._directory()
             service = directory.service(request.parameters["id"])
             _check_version(directory, service, version)
             try:
@@ -100,7 +95,7 @@ class ServiceWrites:
 
     async def remove(self, request: HttpRequest) -> Answer:
         """Remove a service. Its tasks stop later."""
-        service = ObjectIndex(await self._cluster.view()).service(request.parameters["id"])
+        service = (await self._directory()).service(request.parameters["id"])
         await self._cluster.ask(RemoveService(service.id))
         return Response()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.actors.engine_api.cluster.answers import is_on, read_version, with_body
-from swarm.actors.engine_api.cluster.cluster import ClusterClient
+from swarm.actors.engine_api.cluster.reads import Handlers
 from swarm.actors.engine_api.cluster.writes import REMOVED
 from swarm.actors.engine_api.refusals import in_words_of_docker
 from swarm.docker_api.came import Came
@@ -20,12 +20,7 @@ from swarm.wire.messages.driver_volumes import CreateDriverVolume, UpdateDriverV
 from swarm.wire.messages.volumes import RemoveVolumes
 
 
-class Volumes:
-    """The handlers."""
-
-    def __init__(self, cluster: ClusterClient) -> None:
-        self._cluster = cluster
-
+class Volumes(Handlers):
     def routes(self) -> Iterable[Route]:
         yield Route("GET", "/volumes", self.list)
         yield Route("POST", "/volumes/create", with_body(self.create))

@@ -11,6 +11,7 @@ from attrs import evolve
 from swarm.actors.control.lookup import the_cluster
 from swarm.actors.engine_api.cluster.answers import is_on, read_version, switch, with_body
 from swarm.actors.engine_api.cluster.cluster import NOT_A_MANAGER, ClusterClient
+from swarm.actors.engine_api.cluster.reads import Handlers
 from swarm.actors.engine_api.refusals import NO_SWARM, in_words_of_docker
 from swarm.docker_api.came import Came
 from swarm.docker_api.cluster import SentRoot, read_root, read_settings
@@ -51,12 +52,7 @@ LAST_MANAGER = (
 )
 
 
-class Writes:
-    """The handlers."""
-
-    def __init__(self, cluster: ClusterClient) -> None:
-        self._cluster = cluster
-
+class Writes(Handlers):
     def routes(self) -> Iterable[Route]:
         yield Route("POST", "/networks/create", with_body(self.create_network))
         yield Route("POST", "/networks/prune", self.prune_networks)
@@ -108,7 +104,7 @@ class Writes:
 
     async def remove_network(self, request: HttpRequest) -> Answer:
         """Remove a network, once the tasks of removed services have left it."""
-        network = ObjectIndex(await self._cluster.view()).network(request.parameters["id"])
+        network = (await self._directory()).network(request.parameters["id"])
         give_up_at = trio.current_time() + TASKS_GONE_S
         while True:
             try:
@@ -138,7 +134,7 @@ class Writes:
         return Response()
 
     async def remove_node(self, request: HttpRequest) -> Answer:
-        node = ObjectIndex(await self._cluster.view()).node(request.parameters["id"])
+        node = (await self._directory()).node(request.parameters["id"])
         text = f"node {node.id} is not down and can't be removed"
         if node.manager is not None:
             text = (
@@ -230,11 +226,11 @@ async def _change(
         await client.ask(UpdateClusterSettings(now.version, evolve(now.settings, root_changes=demanded)))
 
 
-class _FileWrites:
+class _FileWrites(Handlers):
     """The handlers for secrets or configs."""
 
     def __init__(self, cluster: ClusterClient, kind: FileKind) -> None:
-        self._cluster = cluster
+        super().__init__(cluster)
         self._kind = kind
 
     async def create(self, request: HttpRequest, body: object) -> Answer:
@@ -242,12 +238,12 @@ class _FileWrites:
         with in_words_of_docker(f"{self._kind} {brief(sent.name)} already exists", ErrorCode.EXISTS):
             data = sent.data or b""
             await self._cluster.ask(CreateFile(self._kind, sent.name, data, sent.labels, sent.template, sent.driver))
-        created = ObjectIndex(await self._cluster.view()).file(self._kind, sent.name)
+        created = (await self._directory()).file(self._kind, sent.name)
         return json_response({"ID": file_id(created)}, 201)
 
     async def update(self, request: HttpRequest, body: object) -> Answer:
         """Replace its labels. New content, which Docker refuses, rolls out to the services that use it."""
-        file = ObjectIndex(await self._cluster.view()).file(self._kind, request.parameters["id"])
+        file = (await self._directory()).file(self._kind, request.parameters["id"])
         if read_version(request, self._kind.value) != file.version:
             raise SwarmError(ErrorCode.OUT_OF_DATE, f"{self._kind} {file.name} was changed in the meantime")
         sent = read_file(body)
