@@ -69,7 +69,6 @@ class Came:
         return [Came(item, f"{self.path}[{at}]") for at, item in enumerate(self.value or ())]
 
     def texts(self) -> tuple[str, ...]:
-        """The texts of a list."""
         return tuple([item.text() for item in self.items()])
 
     def fields(self) -> JsonFields:

@@ -78,7 +78,6 @@ class HttpRequest:
     """The parts of the path that its route names, decoded."""
 
     def header(self, name: str) -> str:
-        """See `header`."""
         return header(self.headers, name)
 
     def value(self, parameter: str, default: str = "") -> str:

@@ -6,7 +6,7 @@ import pytest
 from click.shell_completion import ShellComplete
 from typer.main import get_command
 
-from swarm.actors.control.names import names
+from swarm.actors.control.views import names
 from swarm.cli import app
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber, NodeId, RevisionNumber, ServiceId, Slot, TaskId

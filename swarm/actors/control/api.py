@@ -16,7 +16,6 @@ from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.driver_volumes import with_driver_volumes
 from swarm.actors.control.foresight import ForesightApi
 from swarm.actors.control.lookup import find_node, find_service, find_task
-from swarm.actors.control.names import names
 from swarm.actors.control.nodes_api import NodesApi
 from swarm.actors.control.requests import Read
 from swarm.actors.control.secrets.secret_requests import still_newest, with_versions
@@ -121,7 +120,6 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
 
     @on(api.RollbackService)
     def rollback_service(self, request: api.RollbackService, turn: Turn[api.ServiceWritten]) -> None:
-        """Return to an earlier revision."""
 
         def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
             id, group = writes.rollback_service(
@@ -168,7 +166,6 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
 
     @on(api.ExplainService)
     def explain_service(self, request: api.ExplainService, turn: Turn[api.ServiceWhy]) -> None:
-        """Explain why each task is where it is."""
 
         def answer(view: StoreView) -> api.ServiceWhy:
             service = find_service(view, request.who)
@@ -183,8 +180,7 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
 
     @on(GetNames)
     def get_names(self, request: GetNames, turn: Turn[tuple[str, ...]]) -> None:
-        """List the names that a shell completes."""
-        self._read(turn, request.stale, lambda view: names(view, request.what))
+        self._read(turn, request.stale, lambda view: views.names(view, request.what))
 
     # --- tasks -----------------------------------------------------------------------------------------------------
     @on(api.ListTasks)

@@ -132,7 +132,6 @@ class PeopleApi(OperatorsActor):
 
     @on(RenewLogin)
     def renew(self, request: RenewLogin, turn: Turn[PersonCertificate]) -> None:
-        """Renew the caller's certificate."""
         name = turn.caller.node_id
 
         async def renewed() -> PersonCertificate:

@@ -34,7 +34,6 @@ NODES_HEADER = ("ID", "HOSTNAME", "STATUS", "MANAGER", "TASKS", "RUNS")
 
 # --- services --------------------------------------------------------------------------------------------------------
 def service_row(view: ServiceView) -> tuple[str, ...]:
-    """A service's row in the list."""
     spec = view.service.spec
     return (
         view.service.id[:SHORT_ID],

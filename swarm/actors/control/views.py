@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from typing import TypeAlias
 
 from attrs import evolve
 
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.unshown import shown
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster, JoinTokens, Node, Service, Task
+from swarm.model.quote import quoted
 from swarm.model.specs import ContainerSpec, GenericSpec, ProcessSpec, ServiceSpec
-from swarm.model.states import NodeState, Role, TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.states import FileKind, NodeState, Role, TaskState
+from swarm.model.store.node_names import names_of, node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.networks.virtual import virtual_addresses
 from swarm.plan.progress.counts import service_counts
 from swarm.plan.progress.preview import KEEP, PlannedStep
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import (
     NodeView,
     PlanLine,
@@ -124,3 +128,40 @@ def public_cluster(cluster: Cluster) -> Cluster:
     rotation = None if cluster.rotation is None else evolve(cluster.rotation, root_key=b"", tokens=none)
     lock = evolve(cluster.lock, key=b"")
     return evolve(cluster, root_key=b"", tokens=none, rotation=rotation, lock=lock, limited_tokens=(), people=())
+
+
+# --- the names that a shell completes when its user presses TAB ------------------------------------------------------
+Names: TypeAlias = Callable[[StoreView], Iterable[str]]
+
+
+def _stacks(view: StoreView) -> Iterable[str]:
+    return filter(None, (service.spec.labels.get(STACK_LABEL, "") for service in view.services()))
+
+
+def _tasks(view: StoreView) -> Iterable[str]:
+    return (task_view(view, task).name for task in view.tasks() if task.is_live)
+
+
+def _files(kind: FileKind) -> Names:
+    return lambda view: (file.name for file in view.files.all() if file.kind is kind)
+
+
+NAMES: Mapping[str, Names] = {
+    "service": lambda view: (service.spec.name for service in view.services()),
+    "stack": _stacks,
+    "node": lambda view: names_of(view.nodes()).values(),
+    "task": _tasks,
+    "network": lambda view: (network.name for network in view.networks.all()),
+    "volume": lambda view: (
+        name for table in (view.volumes, view.volumes.of_drivers) for name in [one.id for one in table.all()]
+    ),
+    "secret": _files(FileKind.SECRET),
+    "config": _files(FileKind.CONFIG),
+}
+
+
+def names(view: StoreView, what: str) -> tuple[str, ...]:
+    """All names of one kind, sorted."""
+    if what not in NAMES:
+        raise SwarmError(ErrorCode.INVALID, f"there are no names of {quoted(what)}")
+    return tuple(sorted(set(NAMES[what](view))))

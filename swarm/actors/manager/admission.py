@@ -48,7 +48,6 @@ class Admission(Actor):
         """What counts of each person, as of the last state."""
 
     async def started(self) -> None:
-        """Start following the store."""
         self.keep_subscribed(self._store, WATCHED, window=WATCH_WINDOW)
 
     @on(Committed)

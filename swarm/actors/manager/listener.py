@@ -58,7 +58,6 @@ class ListenerActor(AcceptingActor):
 
     @on(GetBoundAddress)
     def bound_address(self, request: GetBoundAddress, turn: Turn[str]) -> str:
-        """The host:port at which the listener answers."""
         return self._address
 
     @on(EndLinks)

@@ -52,7 +52,6 @@ class DiskLock(Actor):
         self._reconciler = Reconciler(self, self._apply, self._ended, complain, retry)
 
     async def started(self) -> None:
-        """Start following the store."""
         self.keep_subscribed(self._store, WATCHED, window=WATCH_WINDOW)
 
     @on(Committed)

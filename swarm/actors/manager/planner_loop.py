@@ -121,7 +121,6 @@ class ControlLoop(Actor, Generic[M]):
         """The time that the timer job waits for, and its scope."""
 
     async def started(self) -> None:
-        """Start following the store."""
         self.keep_subscribed(self._store, WatchStore(), window=WATCH_WINDOW)
 
     # --- turns -----------------------------------------------------------------------------------------------------

@@ -48,7 +48,6 @@ class Rebalancer(OperatorsActor):
 
     @on(PlanMoves)
     def plan(self, request: PlanMoves, turn: Turn[tuple[Move, ...]]) -> None:
-        """Show all moves."""
 
         async def answer() -> tuple[Move, ...]:
             return await _wanted(await self._barrier(), request.service, MOVES_MAX)
@@ -57,7 +56,6 @@ class Rebalancer(OperatorsActor):
 
     @on(BeginMove)
     def begin_move(self, request: BeginMove, turn: Turn[Move | None]) -> None:
-        """Begin the first one."""
 
         async def act() -> Move | None:
             for move in await _wanted(await self._barrier(), request.service, 1):

@@ -56,7 +56,6 @@ class RoleManager(Actor):
         """The problem that was logged last. Steps are retried every second, but a problem is logged once."""
 
     async def started(self) -> None:
-        """Start following the store."""
         self.job(self._follow, name="follow")
 
     async def _follow(self) -> None:

@@ -161,7 +161,6 @@ class RaftMember(Actor):
 
     @on(TransferLeadership)
     def transfer(self, request: TransferLeadership, turn: Turn[None]) -> None:
-        """Hand leadership over to another member."""
         with self._parts.turn():
             self._parts.clients.transfer(request.target, turn)
 
@@ -173,7 +172,6 @@ class RaftMember(Actor):
 
     @on(WatchLeadership)
     def watch_leadership(self, request: WatchLeadership, turn: StreamTurn[Leadership]) -> None:
-        """Stream the present leadership and every change."""
         self._parts.news.watch(turn.sink)
 
     @on(GetRaftStatus)

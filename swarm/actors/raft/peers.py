@@ -197,7 +197,6 @@ class RaftPeers:
             wait = min(2 * wait, REDIAL_S_MAX)
 
     def link_up(self, message: LinkUp) -> None:
-        """Note that the link is open."""
         peer = self._peers.get(message.raft_id)
         if peer is not None:
             peer.ref, peer.problem = message.ref, ""

@@ -58,7 +58,6 @@ async def statuses_of(others: Sequence[Member], links: PeerLinks) -> dict[RaftId
 
 
 def has_leader(view: NodeStatusView) -> bool:
-    """Whether that manager knows a leader."""
     return any(member.leader for member in view.members)
 
 

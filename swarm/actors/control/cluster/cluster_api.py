@@ -4,17 +4,25 @@ from __future__ import annotations
 
 from swarm.actors.control import lookup, views
 from swarm.actors.control.cluster import settings
-from swarm.actors.control.requests import OperatorsActor
-from swarm.actors.control.streams.backup import send_backup
+from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorsActor, ending
+from swarm.actors.raft.messages import SnapshotTaken, TakeSnapshot
+from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token
 from swarm.model.changes import Group
+from swarm.model.ids import ClusterId
 from swarm.model.objects import Cluster
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
+from swarm.ports.clock import Clock
 from swarm.runtime.actor import on
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.ref import Ref, Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import control as api
 from swarm.wire.messages import locks as locks_api
+
+SNAPSHOT_TIMEOUT_S = 60.0
+"""Encoding a million objects takes a few seconds."""
 
 
 class ClusterApi(OperatorsActor):
@@ -48,7 +56,6 @@ class ClusterApi(OperatorsActor):
 
     @on(api.TakeBackup)
     def backup(self, request: api.TakeBackup, turn: StreamTurn[api.BackupPart]) -> None:
-        """Stream a backup of the whole state."""
         self._tell_in_job(turn, send_backup, self._store, self._clock, turn.sink)
 
     @on(api.GetToken)
@@ -74,3 +81,19 @@ class ClusterApi(OperatorsActor):
 
 def _public(view: StoreView) -> Cluster:
     return views.public_cluster(lookup.the_cluster(view))
+
+
+async def send_backup(store: Ref, clock: Clock, sink: Sink[api.BackupPart]) -> None:
+    """Send the state piece by piece, as fast as the reader takes it.
+
+    The state is consistent, and contains everything that was acknowledged before the request.
+    """
+    with ending(sink):
+        view: StoreView = await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
+        if view.cluster is None:
+            raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; try again in a moment")
+        cluster_id = ClusterId(view.cluster.id)
+        taken: SnapshotTaken = await store.ask(TakeSnapshot(), timeout_s=SNAPSHOT_TIMEOUT_S)
+        for number, chunk in enumerate(taken.chunks, 1):
+            last = number == len(taken.chunks)
+            await sink.send(api.BackupPart(chunk, cluster_id, taken.index, clock.now(), last))

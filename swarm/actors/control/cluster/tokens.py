@@ -98,7 +98,6 @@ class TokensApi(OperatorsActor):
 
     @on(RemoveTokens)
     def remove(self, request: RemoveTokens, turn: Turn[tuple[LimitedTokenView, ...]]) -> None:
-        """Remove tokens, and answer with them."""
 
         def decide(view: StoreView) -> tuple[Group, Read[tuple[LimitedTokenView, ...]]]:
             group, removed = remove_tokens(view, request.ids, self._clock.now())

@@ -1,5 +1,5 @@
 """Streams to clients that follow the cluster.
 
-`progress` follows one change until it is complete, `event_watch` passes on the journal, `overview` has all nodes, services and
-tasks for live views, and `backup` the whole state.
+`progress` follows one change until it is complete, `event_watch` passes on the journal, and `overview` has all nodes, services
+and tasks for live views.
 """

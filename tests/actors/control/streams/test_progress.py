@@ -8,7 +8,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.control.streams.backup import send_backup
+from swarm.actors.control.cluster.cluster_api import send_backup
 from swarm.actors.control.streams.progress import (
     DOUBTFUL_HOLD_S,
     RECHECK_S,
