@@ -76,7 +76,6 @@ class LocalCluster:
         return json.loads(self.run(*arguments, "--format", "json", node=node))
 
     def socket(self, name: str) -> str:
-        """The path of a node's local socket."""
         return str(self.directory / name / "swarm.sock")
 
     def start(self, name: str, role: str = "worker", *options: str) -> None:
@@ -101,7 +100,6 @@ class LocalCluster:
         wait_until(lambda: not alive(pid), "the daemon is gone")
 
     def log(self, name: str) -> str:
-        """The content of a daemon's log."""
         return (self.directory / name / "swarm.log").read_text(errors="replace")
 
     def task_pids(self) -> list[int]:
@@ -142,7 +140,7 @@ def wait_until(holds: Callable[[], object], what: str, timeout_s: float = 120.0)
         now = monotonic_seconds()
         if now > end:
             raise TimeoutError(f"not within {timeout_s:g} s: {what}")
-        pause(max(0.05, now - began))  # half the time at most goes into looking
+        pause(max(0.05, now - began))  # half the time at most goes into checking
 
 
 def _killed(pids: list[int]) -> list[int]:

@@ -7,13 +7,11 @@ draw durations and failures, and a test can write them down. No threads, no real
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from math import inf
 
 import trio
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
 from swarm.executors.base import (
     ExecutorError,
@@ -29,7 +27,7 @@ from swarm.executors.base import (
 from swarm.executors.programs import Copy, FileStat, Program
 from swarm.executors.template import expand_workload
 from swarm.model.ids import TaskId
-from swarm.model.objects import PortStatus, TaskAddress
+from swarm.model.objects import PortStatus
 from swarm.model.specs import NANO_CPUS_PER_CORE, STOP_GRACE_S, NodeDescription, Platform, Resources
 from swarm.model.states import PublishMode
 from swarm.ports.clock import Clock, SystemClock
@@ -37,92 +35,18 @@ from swarm.testing.doubles.bridges import Bridges
 from swarm.testing.doubles.loads import Loads
 from swarm.testing.doubles.task_files import MemoryTaskFiles
 from swarm.testing.programs import SimulatedProgram
+from swarm.testing.tasks import Script as Script
+from swarm.testing.tasks import SimulatedOutput as SimulatedOutput
+from swarm.testing.tasks import SimulatedTask as SimulatedTask
 
 KIND = "process"
 """The default runtime of a simulated machine's tasks."""
 DEFAULT_GRACE_S = STOP_GRACE_S
 FIRST_PID = 100
-
-
-@frozen
-class Script:
-    """What a task does. Times are in virtual seconds."""
-
-    prepare_s: float = 0.0
-    start_s: float = 0.0
-    runs_s: float | None = None
-    """None: runs until it is stopped."""
-    exit_code: int = 0
-    stop_s: float | None = 0.0
-    """Seconds to react to the stop signal. None: ignores it."""
-    out: tuple[str, ...] = ()
-    err: tuple[str, ...] = ()
-    prepare_error: str = ""
-    start_error: str = ""
-    temporary_errors: int = 0
-    """Number of calls of prepare and start that fail first, with errors that allow a retry."""
-    healthy_s: float = 0.0
-    """Seconds until the health check succeeds. Only for services that have one, like the next field."""
-    unhealthy_s: float | None = None
-    """Seconds until the health check has failed too often. None: never."""
-
-
-@define
-class SimulatedTask:
-    """A task on a simulated machine: prepared, running or ended."""
-
-    workload: Workload
-    script: Script
-    pid: int
-    temporary_errors_left: int
-    is_prepared: bool = False
-    started_at: float | None = None
-    ends_at: float | None = None
-    """In trio's time. Lies in the future while the task runs."""
-    exit: Exit = field(default=Exit(None, "it was never started"))
-    files: dict[str, bytes] = field(factory=dict, repr=False)
-    """Secrets and configs that the task found when it was last prepared or started, by relative path."""
-    addresses: tuple[TaskAddress, ...] = ()
-    """Addresses on the cluster's networks."""
-    lines: list[LogLine] = field(factory=list)
-    changed: trio.Event = field(factory=trio.Event)
-    leased_until: float = inf
-    """When the machine kills it, whatever its daemon does. Moves with each renewal."""
-
-    @property
-    def over_at(self) -> float:
-        """When it ends, as far as that is known."""
-        return min(inf if self.ends_at is None else self.ends_at, self.leased_until)
-
-    @property
-    def is_running(self) -> bool:
-        return self.started_at is not None and self.over_at > trio.current_time()
-
-    def end_by(self, at: float, exit: Exit) -> None:
-        """End the task at this time, unless it ends earlier."""
-        if self.ends_at is None or at < self.ends_at:
-            self.ends_at = at
-            self.exit = exit
-            self.change()
-
-    def change(self) -> None:
-        """Wake everything that waits for a change of the task."""
-        self.changed.set()
-        self.changed = trio.Event()
-
-    async def end(self) -> None:
-        """Wait until the task has ended. Returns at once if it never started."""
-        await trio.lowlevel.checkpoint()
-        while self.started_at is not None and self.is_running:
-            changed = self.changed
-            with trio.move_on_at(self.over_at):
-                await changed.wait()
-        if self.started_at is not None and self.leased_until < (inf if self.ends_at is None else self.ends_at):
-            self.ends_at, self.exit = self.leased_until, Exit(137, "killed (SIGKILL)")
+_UNTIL_STOPPED = Script()
 
 
 def always(script: Script) -> Callable[[Workload], Script]:
-    """The same script for every task."""
     return lambda workload: script
 
 
@@ -269,7 +193,7 @@ class SimulatedController:
         await _remove(self._machine, self._workload.task_id)
 
     def logs(self, options: LogOptions) -> SimulatedOutput:
-        return SimulatedOutput(self._machine, self._workload.task_id, options)
+        return SimulatedOutput(self._known(), options)
 
     async def run_program(self, program: Program) -> SimulatedProgram:
         """See `SimulatedProgram`. Its end is in the machine's history as `left`."""
@@ -321,43 +245,6 @@ class SimulatedController:
 def _has_check(workload: Workload) -> bool:
     health = getattr(workload.spec.task.runtime, "health", None)
     return health is not None and health.test[:1] != ("NONE",)
-
-
-class SimulatedOutput:
-    """A simulated task's lines of output."""
-
-    def __init__(self, machine: SimulatedMachine, task_id: TaskId, options: LogOptions) -> None:
-        self._task = machine.tasks.get(task_id)
-        self._options = options
-        lines = [line for line in self._task.lines if self._wants(line)] if self._task is not None else []
-        if options.since is not None:
-            lines = [line for line in lines if line.at >= options.since]
-        if options.tail is not None:
-            lines = lines[max(0, len(lines) - options.tail) :]
-        self._lines = deque(lines)
-        self._seen = len(self._task.lines) if self._task is not None else 0
-
-    def __aiter__(self) -> SimulatedOutput:
-        return self
-
-    async def __anext__(self) -> LogLine:
-        await trio.lowlevel.checkpoint()
-        while not self._lines:
-            task = self._task
-            if task is None or not self._options.follow:
-                raise StopAsyncIteration
-            self._lines += [line for line in task.lines[self._seen :] if self._wants(line)]
-            self._seen = len(task.lines)
-            if self._lines:
-                break
-            if task.started_at is not None:
-                await task.end()
-                raise StopAsyncIteration
-            await task.changed.wait()
-        return self._lines.popleft()
-
-    def _wants(self, line: LogLine) -> bool:
-        return line.stream in self._options.streams
 
 
 class SimulatedExecutor:
@@ -427,6 +314,5 @@ async def _remove(machine: SimulatedMachine, task_id: TaskId) -> None:
         machine.note("removed", task_id)
 
 
-def scripts_by_service(scripts: Mapping[str, Script], default: Script = Script()) -> Callable[[Workload], Script]:
-    """A script for each service, by name."""
+def scripts_by_service(scripts: Mapping[str, Script], default: Script = _UNTIL_STOPPED) -> Callable[[Workload], Script]:
     return lambda workload: scripts.get(workload.spec.name, default)

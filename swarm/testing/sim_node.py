@@ -107,7 +107,7 @@ class SimNode:
     """How often the daemon gave up at its start."""
     wanted_up: bool = False
     forced: bool = False
-    """Whether the daemon was told to continue without the other managers, and has not done so yet."""
+    """Whether the daemon was callbacks to continue without the other managers, and has not done so yet."""
     link: Link | None = None
     on_locked: Callable[[SimNode], None] = lambda node: None
     """Called when the daemon waits for its unlock key."""
@@ -162,10 +162,10 @@ class SimNode:
         CURRENT.set(self.name)
         PROCESS.set(watch)
         config = evolve(self.config, advertise=None, join=join, force_new_cluster=self.forced)
-        told = StartCallbacks(waiting=self._told_waiting, ready=self._told_ready, locked=lambda: self.on_locked(self))
+        callbacks = StartCallbacks(waiting=self._on_waiting, ready=self._on_ready, locked=lambda: self.on_locked(self))
         try:
             with self.scope:
-                await run_node(config, ports, told, self.stop, trace=watch)
+                await run_node(config, ports, callbacks, self.stop, trace=watch)
         except* (SwarmError, DialError) as group:
             if not ports.life.revoked:
                 self.exits += 1
@@ -178,10 +178,10 @@ class SimNode:
             self.ports = self.watch = None
             self.ended.set()
 
-    def _told_waiting(self, text: str) -> None:
+    def _on_waiting(self, text: str) -> None:
         self.waiting = text
 
-    def _told_ready(self, status: NodeStatusView, founded: bool) -> None:
+    def _on_ready(self, status: NodeStatusView, founded: bool) -> None:
         self.forced = False
         self.ready.set()
 

@@ -102,7 +102,7 @@ class World:
         self.on_machine: Callable[[SimMachine], None] = lambda machine: None
         """Called with each new machine before its daemon starts."""
         self.links: Links
-        self.key_keepers = KeyKeepers(self.checkers, self._unlock)
+        self.key_keepers = KeyKeepers(self.checkers, lambda name, key: self.ask(name, UnlockNode(key), to="node"))
         self._nursery = nursery
         self._context = copy_context()
         """That of operators, who are part of no daemon."""
@@ -110,32 +110,29 @@ class World:
     # --- machines and daemons --------------------------------------------------------------------------------------
     def add(self, name: str, role: Role) -> SimNode:
         """Add a new machine. Its daemon is down."""
-        clock = SimClock(epoch_s=self._epoch_s)
-        machine = SimMachine(
-            name, SeededEntropy(f"{self.seed} {name}"), self._tasks(name, clock), clock, generic=self.generic
+        machine = self._machine(
+            name, SeededEntropy(f"{self.seed} {name}"), SimClock(epoch_s=self._epoch_s), self.generic
         )
         self.on_machine(machine)
         node = self.nodes[name] = SimNode(machine, role, self.checkers, self.turns, on_locked=self._locked)
         return node
 
-    async def _unlock(self, name: str, key: str) -> None:
-        await self.ask(name, UnlockNode(key), to="node")
-
     def _locked(self, node: SimNode) -> None:
         """Have somebody open a manager that waits for its key."""
         self._context.copy().run(self._nursery.start_soon, self.key_keepers.open, node)
 
-    def _tasks(self, name: str, clock: SimClock) -> SimulatedMachine:
+    def _machine(self, name: str, entropy: SeededEntropy, clock: SimClock, generic: tuple[str, ...]) -> SimMachine:
         def placed(task_id: TaskId, files: Mapping[str, bytes]) -> None:
             self.checkers.placed(self.nodes[name].node_id, task_id, files)
 
-        return SimulatedMachine(
+        tasks = SimulatedMachine(
             script=lambda workload: self.script(workload),
             clock=clock,
             loads=Loads(lambda workload: self.cores(workload)),
             files=MemoryTaskFiles(on_place=placed),
             on_start=self.checkers.started,
         )
+        return SimMachine(name, entropy, tasks, clock, generic=generic)
 
     def start(self, name: str, *, force_new_cluster: bool = False) -> None:
         """Start a machine's daemon, and restart it if it gives up at its start, as a service manager does."""
@@ -190,10 +187,8 @@ class World:
         assert not node.is_up, f"{name} is up"
         old = node.machine
         old.power_off()
-        entropy = SeededEntropy(f"{self.seed} {name} {old.runs}")
-        node.machine = SimMachine(
-            name, entropy, self._tasks(name, old.clock), old.clock, runs=old.runs, generic=old.generic
-        )
+        node.machine = self._machine(name, SeededEntropy(f"{self.seed} {name} {old.runs}"), old.clock, old.generic)
+        node.machine.runs = old.runs
         self.on_machine(node.machine)
 
     async def backup(self, name: str) -> Backup:
@@ -337,14 +332,11 @@ class World:
         return max((node.machine.clock.now() for node in self.nodes.values()), default=0.0)
 
     def fault(self, kind: str) -> None:
-        """Count a fault."""
         self.faults[kind] = self.faults.get(kind, 0) + 1
 
 
 @define
 class Outcome:
-    """The result of a world's run."""
-
     seed: str
     violations: list[str]
     virtual_s: float
@@ -353,7 +345,7 @@ class Outcome:
     turns: int
     faults: dict[str, int]
     probes: dict[str, int]
-    told: int = 1
+    runs: int = 1
     """Number of times the story ran. `wall_s` covers all of them."""
 
 

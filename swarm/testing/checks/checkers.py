@@ -17,6 +17,7 @@ from attrs import Factory, define, field
 
 from swarm.actors.raft.messages import ApplyEntries, InstallSnapshot
 from swarm.actors.raft.waiting import never_committed
+from swarm.actors.store.proposals import NUMBER_BYTES
 from swarm.actors.store.snapshots import tables_of
 from swarm.actors.store.store import _Failed
 from swarm.model.changes import Group, Kind
@@ -42,8 +43,6 @@ from swarm.testing.checks.updates import too_many_at_once
 from swarm.testing.executor import SimulatedMachine, SimulatedTask
 from swarm.testing.sim.machine import SimMachine
 
-NUMBER_BYTES = 16
-"""Bytes before the groups in an entry; see `actors/store/store.py`."""
 GIVEN_UP = (TaskState.REJECTED, TaskState.ORPHANED)
 """States that managers may set for a task that is still running. Another one may come with the removal of its node."""
 FAREWELL_S = 2.0
@@ -88,7 +87,6 @@ class Checkers:
         return self.raft.terms_led
 
     def fail(self, what: str) -> None:
-        """Record a violation."""
         self.violations.append(f"at {trio.current_time():.3f} s: {what}")
         self.found.set()
 
@@ -349,21 +347,18 @@ def _by_key(objects: Iterable[StoreObject]) -> Objects:
 
 def look_up(view: Any, kind: Kind, id: str) -> StoreObject | None:
     """The object with this kind and key in a snapshot."""
-    if kind is Kind.TASK:
-        return view.task(id)  # type: ignore[no-any-return]  # a StoreView, given as Any since ids have types of their own
-    if kind is Kind.NODE:
-        return view.node(id)  # type: ignore[no-any-return]
-    if kind is Kind.SERVICE:
-        return view.service(id)  # type: ignore[no-any-return]
-    if kind is Kind.REVISION:
-        service_id, _, number = id.rpartition(".")
-        return view.revision(service_id, int(number))  # type: ignore[no-any-return]
-    if kind is Kind.FILE:
-        return view.files.find(id)  # type: ignore[no-any-return]
-    if kind is Kind.NETWORK:
-        return view.networks.named(id)  # type: ignore[no-any-return]
-    if kind is Kind.VOLUME:
-        return view.volumes.named(id)  # type: ignore[no-any-return]
-    if kind is Kind.DRIVER_VOLUME:
-        return view.volumes.of_drivers.named(id)  # type: ignore[no-any-return]
-    return view.cluster  # type: ignore[no-any-return]
+    found: StoreObject | None = _FINDERS[kind](view, id) if kind in _FINDERS else view.cluster
+    return found
+
+
+_FINDERS: Mapping[Kind, Callable[[Any, str], Any]] = {
+    Kind.TASK: lambda view, id: view.task(id),
+    Kind.NODE: lambda view, id: view.node(id),
+    Kind.SERVICE: lambda view, id: view.service(id),
+    Kind.REVISION: lambda view, id: view.revision(id.rpartition(".")[0], int(id.rpartition(".")[2])),
+    Kind.FILE: lambda view, id: view.files.find(id),
+    Kind.NETWORK: lambda view, id: view.networks.named(id),
+    Kind.VOLUME: lambda view, id: view.volumes.named(id),
+    Kind.DRIVER_VOLUME: lambda view, id: view.volumes.of_drivers.named(id),
+}
+"""They take a `StoreView`, given as Any since ids have types of their own."""

@@ -26,8 +26,6 @@ A history with distinct values needs a few per operation.
 
 
 class OperationKind(StrEnum):
-    """The kind of an operation."""
-
     WRITE = "write"
     READ = "read"
     SWAP = "swap"

@@ -75,7 +75,6 @@ class LocalStoreActor(Actor):
         return result
 
     def fail_watchers(self, error: SwarmError) -> None:
-        """Fail all open watches."""
         for sink in self._watchers:
             sink.fail(error)
 

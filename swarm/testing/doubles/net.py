@@ -8,7 +8,7 @@ certificates.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 
 import trio
 
@@ -29,30 +29,22 @@ class MemoryTransport:
     def __init__(
         self, peer: Peer, address: str, out: trio.MemorySendChannel[bytes], into: trio.MemoryReceiveChannel[bytes]
     ) -> None:
-        self._peer = peer
-        self._address = address
+        self.peer = peer
+        self.remote_address = address
         self._out = out
         self._into = into
-
-    @property
-    def peer(self) -> Peer:
-        return self._peer
-
-    @property
-    def remote_address(self) -> str:
-        return self._address
 
     async def send(self, data: bytes) -> None:
         try:
             await self._out.send(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            raise TransportClosed(f"{self._address}: closed") from None
+            raise TransportClosed(f"{self.remote_address}: closed") from None
 
     async def receive(self) -> bytes:
         try:
             return await self._into.receive()
         except (trio.EndOfChannel, trio.ClosedResourceError):
-            raise TransportClosed(f"{self._address}: closed") from None
+            raise TransportClosed(f"{self.remote_address}: closed") from None
 
     async def aclose(self) -> None:
         """End the connection. The other side can still read messages in transit."""
@@ -69,13 +61,9 @@ class MemoryListener:
     """A bound address."""
 
     def __init__(self, address: str, peer: Peer) -> None:
-        self._address = address
+        self.address = address
         self.peer = peer
         self._ready, self._accepted = trio.open_memory_channel[Transport](BACKLOG)
-
-    @property
-    def address(self) -> str:
-        return self._address
 
     async def accept(self) -> Transport:
         return await self._accepted.receive()
@@ -117,11 +105,8 @@ class MemoryNet:
         self.peer = peer
         self.host = host
 
-    def listen(self, address: str) -> AbstractAsyncContextManager[Listener]:
-        return self._listen(address)
-
     @asynccontextmanager
-    async def _listen(self, address: str) -> AsyncIterator[Listener]:
+    async def listen(self, address: str) -> AsyncIterator[Listener]:
         host, _, port = address.rpartition(":")
         bound = f"{host}:{self.network.port()}" if port == "0" else address
         if bound in self.network.listeners:

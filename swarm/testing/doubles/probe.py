@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from typing import Any, TypeVar, cast
 
 import trio
@@ -61,12 +61,9 @@ class ProbeRef:
                 return cast("R", await value if hasattr(value, "__await__") else value)
         raise AskTimeout(f"{self.name} did not answer {type(request).__name__} in time ({timeout_s:g} s)")
 
-    def stream(self, request: Subscribe[T], *, window: int = 64) -> AbstractAsyncContextManager[Inlet[T]]:
-        """Record the request. The stream's sink is the last of `pipes`."""
-        return self._stream(request, window)
-
     @asynccontextmanager
-    async def _stream(self, request: Subscribe[T], window: int) -> AsyncIterator[Inlet[T]]:
+    async def stream(self, request: Subscribe[T], *, window: int = 64) -> AsyncIterator[Inlet[T]]:
+        """Record the request. The stream's sink is the last of `pipes`."""
         await trio.lowlevel.checkpoint()
         self._check()
         pipe: StreamBuffer[T] = StreamBuffer(window)

@@ -25,8 +25,6 @@ CHANGE_S = 0.005
 
 @frozen
 class TunnelDevice:
-    """A device of a machine."""
-
     machine: MemoryTunnels
     device: str
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 
 import trio
 
@@ -31,11 +31,8 @@ class SimNet:
         for listener in self._listeners:
             listener.credentials = credentials
 
-    def listen(self, address: str) -> AbstractAsyncContextManager[Listener]:
-        return self._listen(address)
-
     @asynccontextmanager
-    async def _listen(self, address: str) -> AsyncIterator[Listener]:
+    async def listen(self, address: str) -> AsyncIterator[Listener]:
         host, _, port = address.rpartition(":")
         bound = f"{host}:{self._network.port()}" if port == "0" else address
         listener = self._network.bind(self._life, bound, self._credentials)

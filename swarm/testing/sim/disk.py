@@ -6,7 +6,7 @@ write what a killed process could not have written.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -14,17 +14,16 @@ import trio
 from attrs import define
 
 from swarm.model.ids import TaskId
-from swarm.model.objects import TaskStatus
-from swarm.plan.networks.names import NetworkChange
 from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.raft_log.store import LogBatch, LogDamaged, LogWriteFailed, Recovered, WriteDone
-from swarm.ports.storage.task_store import StoredTask
-from swarm.raft.messages import Index, RaftSnapshot
 from swarm.runtime.errors import ErrorCode
 from swarm.runtime.step import step
+from swarm.testing.doubles.memory_log import MemoryLogStore
+from swarm.testing.doubles.task_files import MemoryTaskFiles
+from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.sim.deterministic import call_process_at
 from swarm.testing.sim.machine import SimMachine
-from swarm.testing.sim.net import Life
+from swarm.testing.sim.net import Life, guarded
 
 
 @define(eq=False)
@@ -69,32 +68,37 @@ class SimLog:
     """`ports.storage.raft_log.store.LogStore` for one run, on the machine's disk. `keys` are the data keys that this run
     has."""
 
+    write = guarded(MemoryLogStore.write)
+    save_snapshot = guarded(MemoryLogStore.save_snapshot)
+    load_snapshot = guarded(MemoryLogStore.load_snapshot)
+    compact = guarded(MemoryLogStore.compact)
+    rekey = guarded(MemoryLogStore.rekey)
+    lacks = guarded(MemoryLogStore.lacks)
+    mended = guarded(MemoryLogStore.mended)
+    erase = guarded(MemoryLogStore.erase)
+
     def __init__(self, machine: SimMachine, life: Life, keys: Sequence[bytes]) -> None:
         self._life = life
         self._keys = keys
-        self._disk = machine.log
+        self._inner = machine.log
         self._landed = trio.Event()
         """Set while no background write is in progress."""
         self._landed.set()
 
     async def open(self) -> Recovered:
         await self._life.check()
-        if not self._disk.keys.issubset(self._keys):
+        if not self._inner.keys.issubset(self._keys):
             raise LogDamaged("the log is sealed with another data key than data.key holds")
-        self._disk.keys.add(self._keys[0])
-        return await self._disk.open()
-
-    async def write(self, batch: LogBatch) -> None:
-        await self._life.check()
-        await self._disk.write(batch)
+        self._inner.keys.add(self._keys[0])
+        return await self._inner.open()
 
     def begin_write(self, batch: LogBatch, done: WriteDone) -> bool:
         """Write in the background, whatever happens to the member. False for a snapshot, which needs `write`."""
         if self._life.revoked or batch.snapshot is not None:
             return False
         self._landed = trio.Event()
-        end = partial(self._end_write, self._disk.under_way(batch), done)
-        call_process_at(trio.current_time() + self._disk.latency_s, end)
+        end = partial(self._end_write, self._inner.under_way(batch), done)
+        call_process_at(trio.current_time() + self._inner.latency_s, end)
         return True
 
     def _end_write(self, land: Callable[[], bool], done: WriteDone) -> None:
@@ -113,34 +117,6 @@ class SimLog:
         with trio.CancelScope(shield=True):
             await self._landed.wait()
 
-    async def save_snapshot(self, snapshot: RaftSnapshot) -> None:
-        await self._life.check()
-        await self._disk.save_snapshot(snapshot)
-
-    async def load_snapshot(self) -> RaftSnapshot | None:
-        await self._life.check()
-        return await self._disk.load_snapshot()
-
-    async def compact(self, through: Index) -> None:
-        await self._life.check()
-        await self._disk.compact(through)
-
-    async def rekey(self, data_key: bytes) -> None:
-        await self._life.check()
-        await self._disk.rekey(data_key)
-
-    async def lacks(self, index: Index) -> None:
-        await self._life.check()
-        await self._disk.lacks(index)
-
-    async def mended(self) -> None:
-        await self._life.check()
-        await self._disk.mended()
-
-    async def erase(self) -> None:
-        await self._life.check()
-        await self._disk.erase()
-
     async def aclose(self) -> None:
         """Nothing to release."""
 
@@ -148,29 +124,15 @@ class SimLog:
 class SimTaskRecord:
     """`ports.storage.task_store.TaskStore` for one run."""
 
+    open = guarded(MemoryTaskStore.open)
+    assign = guarded(MemoryTaskStore.assign)
+    record = guarded(MemoryTaskStore.record)
+    networks = guarded(MemoryTaskStore.networks)
+    record_networks = guarded(MemoryTaskStore.record_networks)
+
     def __init__(self, machine: SimMachine, life: Life) -> None:
         self._life = life
-        self._disk = machine.task_record
-
-    async def open(self) -> list[StoredTask]:
-        await self._life.check()
-        return await self._disk.open()
-
-    async def assign(self, tasks: Sequence[StoredTask], removed: Iterable[TaskId] = ()) -> None:
-        await self._life.check()
-        await self._disk.assign(tasks, removed)
-
-    async def record(self, statuses: Mapping[TaskId, TaskStatus]) -> None:
-        await self._life.check()
-        await self._disk.record(statuses)
-
-    async def networks(self) -> list[NetworkChange]:
-        await self._life.check()
-        return await self._disk.networks()
-
-    async def record_networks(self, networks: Sequence[NetworkChange], removed: Iterable[str] = ()) -> None:
-        await self._life.check()
-        await self._disk.record_networks(networks, removed)
+        self._inner = machine.task_record
 
     async def aclose(self) -> None:
         """Nothing to do: the records stay for the next run."""
@@ -179,25 +141,14 @@ class SimTaskRecord:
 class SimTaskFiles:
     """`ports.storage.task_files.TaskFiles` for one run, in the machine's memory."""
 
+    are_placed = guarded(MemoryTaskFiles.are_placed)
+    place = guarded(MemoryTaskFiles.place)
+    remove = guarded(MemoryTaskFiles.remove)
+    known_tasks = guarded(MemoryTaskFiles.known_tasks)
+
     def __init__(self, machine: SimMachine, life: Life) -> None:
         self._life = life
-        self._memory = machine.tasks.files
+        self._inner = machine.tasks.files
 
     def directory(self, task_id: TaskId) -> str:
-        return self._memory.directory(task_id)
-
-    async def are_placed(self, directory: str) -> bool:
-        await self._life.check()
-        return await self._memory.are_placed(directory)
-
-    async def place(self, directory: str, files: Mapping[str, bytes]) -> None:
-        await self._life.check()
-        await self._memory.place(directory, files)
-
-    async def remove(self, task_id: TaskId) -> None:
-        await self._life.check()
-        await self._memory.remove(task_id)
-
-    async def known_tasks(self) -> frozenset[TaskId]:
-        await self._life.check()
-        return await self._memory.known_tasks()
+        return self._inner.directory(task_id)

@@ -8,7 +8,7 @@ copy.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 import trio
@@ -18,7 +18,6 @@ from swarm.executors.abilities import ClusterImages
 from swarm.executors.base import Executor, ExecutorError
 from swarm.model.image import with_tag
 from swarm.model.specs import ContainerSpec, NodeDescription
-from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import digest_in, needs_of
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.executor import SimulatedController, SimulatedExecutor
@@ -30,44 +29,14 @@ TRANSFER_S = (0.1, 3.0)
 DELETION_S = (0.1, 5.0)
 
 
-class Judge(Protocol):
-    """The part of a world's checkers that is used here."""
-
-    @property
-    def store(self) -> StoreView:
-        """What is committed."""
-        ...
-
-    def fail(self, text: str) -> None:
-        """Report a violation."""
-        ...
-
-
-class Place(Protocol):
-    """A node of the world."""
-
-    machine: SimMachine
-
-    @property
-    def is_up(self) -> bool:
-        """Whether its daemon runs."""
-        ...
-
-
 class World(Protocol):
-    """The part of `testing.world.World` that is used here."""
+    """The part of `testing.world.World` that is used here. Its classes import this package."""
 
     entropy: SeededEntropy
-
-    @property
-    def nodes(self) -> Mapping[str, Place]:
-        """By name."""
-        ...
-
-    @property
-    def checkers(self) -> Judge:
-        """Sees what is deleted."""
-        ...
+    nodes: dict[str, Any]
+    """The `SimNode`s, by name."""
+    checkers: Any
+    """The `Checkers`, which know what is committed and take violations."""
 
 
 def build(machine: SimMachine, name: str, digest: str) -> None:

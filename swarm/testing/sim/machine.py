@@ -130,11 +130,9 @@ class SimMachine:
 
     @property
     def is_full(self) -> bool:
-        """Whether the disk is full."""
         return bool(self.log.refuses)
 
     def fill_disk(self, *, full: bool) -> None:
-        """Fill the disk, or free it."""
         self.log.refuses = self.task_record.refusing = "No space left on device" if full else ""
 
     def crash(self, *, keep_write: bool) -> None:

@@ -8,9 +8,9 @@ does not choose faults; callers set them.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import trio
 from attrs import define, field
@@ -21,6 +21,9 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError, Transport, TransportClosed
 from swarm.testing.sim.virtual_time import call_at
 from swarm.wire.local import LocalListener
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 WINDOW_MESSAGES = 64
 """Messages in transit in one direction of a connection. Beyond that the sender waits, as for a full socket buffer."""
@@ -41,6 +44,20 @@ class Life:
         """A checkpoint from which a revoked run never returns."""
         if self.revoked:
             await trio.sleep_forever()
+
+
+def guarded(
+    method: Callable[Concatenate[Any, P], Awaitable[R]],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]:
+    """A method of a port for one run: it checks `self._life`, then calls the method of that name of `self._inner`."""
+    name = method.__name__
+
+    async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        await self._life.check()
+        result: R = await getattr(self._inner, name)(*args, **kwargs)
+        return result
+
+    return call
 
 
 @define(eq=False)
@@ -128,20 +145,12 @@ class SimTransport:
 
     def __init__(self, life: Life, peer: Peer, address: str, out: Pipe, into: Pipe) -> None:
         self._life = life
-        self._peer = peer
-        self._address = address
+        self.peer = peer
+        self.remote_address = address
         self._out = out
         self._into = into
         self._rest = b""
         """The message that `begin` could not send."""
-
-    @property
-    def peer(self) -> Peer:
-        return self._peer
-
-    @property
-    def remote_address(self) -> str:
-        return self._address
 
     async def send(self, data: bytes) -> None:
         await self._life.check()

@@ -87,15 +87,12 @@ class SimPorts:
         return StateDir(SimFiles(self.machine, self.life))
 
     @asynccontextmanager
-    async def _open_net(self) -> AsyncIterator[NodeNet]:
+    async def open_net(self) -> AsyncIterator[NodeNet]:
         if self._level is Level.FRAMES:
             yield SimNet(self._network, self.life, self.clock)
             return
         async with open_net(streams=SimStreams(self._network, self.life)) as net:
             yield net
-
-    def open_net(self) -> AbstractAsyncContextManager[NodeNet]:
-        return self._open_net()
 
     def open_local(self, path: str) -> AbstractAsyncContextManager[LocalListener]:
         return listen_local_simulated(self._network, self.life, path)
@@ -142,9 +139,8 @@ class SimPorts:
 
     def _of_this_run(self, executor: Executor) -> Executor:
         if isinstance(executor, Networking):
-            if isinstance(executor, Balancing):
-                return SimBalancingExecutor(executor, executor, executor, self.life)
-            return SimNetworkedExecutor(executor, executor, self.life)
+            kind = SimBalancingExecutor if isinstance(executor, Balancing) else SimNetworkedExecutor
+            return kind(executor, self.life)
         if isinstance(executor, SharingExecutor):
             return SimSharingExecutor(executor, self.life)
         return SimExecutor(executor, self.life)
@@ -159,11 +155,9 @@ class SimPorts:
         return None if self.machine.drivers is None else self.machine.drivers(self.life)
 
     def tunnel_devices(self) -> TunnelDevices | None:
-        """The machine's devices."""
         return self.machine.tunnels
 
     async def data_plane(self, file: NodeFile) -> DataPlane:
-        """The machine's packet tables."""
         await trio.lowlevel.checkpoint()
         return self.machine.plane
 

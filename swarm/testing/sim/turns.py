@@ -37,7 +37,6 @@ class Turns:
             self.hash()
 
     def hash(self) -> str:
-        """The hash of all turns so far."""
         self._schedule.update("".join(self._unhashed).encode())
         self._unhashed.clear()
         return self._schedule.hexdigest()
