@@ -116,7 +116,8 @@ class LossyNetwork(Network):
 
     def join_anew(self, leader: Node, node: Node) -> None:
         """The old number goes, and once that is committed a new one comes: its node has promised nothing."""
-        if node.id in leader.raft._removed_members():
+        log = leader.raft._state.log
+        if node.id in log.membership_at(log.commit).removed:
             del self.nodes[node.id]
             fresh = self.nodes[self.next_id] = Node(self, self.next_id, HardState(), [])
             fresh.disk = ForgetfulDisk(HardState(), [])
