@@ -7,7 +7,7 @@ from typing import Any
 
 from swarm.commands import output
 from swarm.commands.context import Context, checking_usage, typed_choice, usage
-from swarm.commands.parse import key_value, size_bytes
+from swarm.commands.parse import pairs, size_bytes
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.specs import DriverVolumeSpec, Topology
 from swarm.model.states import Availability, Sharing, VolumeScope
@@ -35,10 +35,10 @@ def create(context: Context, name: str, driver: str, own: Mapping[str, Any]) -> 
             size_bytes_max=size_bytes(given.get("max_size", "0")),
             scope=typed_choice("--scope", VolumeScope, given.get("scope", "single")),
             sharing=typed_choice("--sharing", Sharing, given.get("sharing", "onewriter")),
-            options=dict(key_value(one, "--opt") for one in given.get("opt", ())),
-            secrets=dict(key_value(one, "--secret") for one in given.get("secret", ())),
+            options=pairs(given.get("opt", ()), "--opt"),
+            secrets=pairs(given.get("secret", ()), "--secret"),
             required=tuple(map(topology, given.get("topology_required", ()))),
-            labels=dict(key_value(one, "--label") for one in given.get("label", ())),
+            labels=pairs(given.get("label", ()), "--label"),
             handle=given.get("handle", ""),
             group=given.get("group", ""),
         )
@@ -48,7 +48,7 @@ def create(context: Context, name: str, driver: str, own: Mapping[str, Any]) -> 
 
 def topology(text: str) -> Topology:
     """Parse `zone=a,rack=3`."""
-    return Topology(dict(key_value(one, "topology") for one in text.split(",")))
+    return Topology(pairs(text.split(","), "topology"))
 
 
 def fields(volume: DriverVolume) -> Iterable[tuple[str, str]]:

@@ -8,7 +8,7 @@ from functools import partial
 from swarm.commands import listing, output
 from swarm.commands.context import Context, checking_usage, usage
 from swarm.commands.listing import Listing
-from swarm.commands.parse import key_value
+from swarm.commands.parse import pairs
 from swarm.model.addresses.networks_ipv6 import by_family
 from swarm.wire.messages.networks import (
     CreateNetwork,
@@ -39,7 +39,7 @@ def create(
     if "" in subnets:
         usage("--subnet is empty: write --subnet 10.8.0.0/16, or leave it out for a free one")
     with checking_usage():
-        wanted = dict(key_value(text, "--label") for text in labels)
+        wanted = pairs(labels, "--label")
         is_encrypted = _is_encrypted(options)
         subnet, subnet_ipv6 = by_family(subnets)
     request = CreateNetwork(name, subnet, wanted, is_internal, mtu, is_encrypted, is_attachable, has_ipv6, subnet_ipv6)

@@ -187,7 +187,7 @@ def update(
 ) -> None:
     """Change the labels, availability or role of a node, or what its tasks may not do."""
     with checking_usage():
-        added = dict(parse.key_value(text, "--label-add") for text in label_add)
+        added = parse.pairs(label_add, "--label-add")
         wanted_availability = (
             None if availability is None else typed_choice("--availability", Availability, availability, any_case=True)
         )

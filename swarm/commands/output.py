@@ -16,8 +16,6 @@ from typing import Any
 
 import attrs
 
-from swarm.commands.streams import ERROR as ERROR
-from swarm.commands.streams import RUNS as RUNS
 from swarm.commands.streams import columns as columns
 from swarm.commands.streams import fitted as fitted
 from swarm.commands.streams import note as note
@@ -26,7 +24,6 @@ from swarm.commands.streams import print_lines as print_lines
 from swarm.commands.streams import print_table as print_table
 from swarm.commands.streams import silence as silence
 from swarm.commands.streams import tell as tell
-from swarm.commands.streams import without_middle as without_middle
 from swarm.commands.streams import write as write
 from swarm.model.ids import SHORT_ID as SHORT_ID
 

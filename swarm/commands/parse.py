@@ -101,6 +101,11 @@ def key_value(text: str, what: str) -> tuple[str, str]:
     return key.strip(), value
 
 
+def pairs(texts: Iterable[str], what: str) -> dict[str, str]:
+    """The same for several; a later one replaces an earlier one."""
+    return dict(key_value(text, what) for text in texts)
+
+
 def fields_of(
     parts: Iterable[str], what: str, known: frozenset[str], aliases: Mapping[str, str] = MappingProxyType({})
 ) -> dict[str, str]:

@@ -15,7 +15,7 @@ from pathlib import Path
 from swarm.commands import listing, output
 from swarm.commands.context import Context, ExitCode, checking_usage, stop, usage
 from swarm.commands.listing import Listing
-from swarm.commands.parse import key_value
+from swarm.commands.parse import pairs
 from swarm.commands.progress import Wait, wait_for_services
 from swarm.commands.reading import why_unreadable
 from swarm.model.ids import FileNumber
@@ -46,7 +46,8 @@ def create(
     driver: str = "",
 ) -> None:
     """Store the first version of a secret or config."""
-    wanted = _labels("--label", labels)
+    with checking_usage():
+        wanted = pairs(labels, "--label")
     if (file is None) is not bool(driver):
         usage(f"secret {name} needs either FILE or --driver: FILE is a path, or - for standard input")
     data = b"" if file is None else _content(kind, name, file)
@@ -66,7 +67,8 @@ def update(
     """Store the next version, and wait until the tasks of all services that use it have it."""
     if file is None and not added and not removed:
         usage(f"nothing to change: write swarm {kind.value} update {name} FILE, or - for standard input")
-    labels = _labels("--label-add", added)
+    with checking_usage():
+        labels = pairs(added, "--label-add")
     data = None if file is None else _content(kind, name, file)
     written = context.ask(UpdateFile(kind, name, data, labels, tuple(removed)))
     view = written.file
@@ -96,11 +98,6 @@ def remove(context: Context, kind: FileKind, names: Sequence[str]) -> None:
     views = context.ask(RemoveFiles(kind, tuple(names)))
     gone = [view.name for view in views]
     context.show(views, gone)
-
-
-def _labels(flag: str, texts: Iterable[str]) -> dict[str, str]:
-    with checking_usage():
-        return dict(key_value(text, flag) for text in texts)
 
 
 def _content(kind: FileKind, name: str, file: str) -> bytes:

@@ -67,7 +67,7 @@ def check(options: StartOptions) -> None:
             "beginning with a letter or digit"
         )
     with checking_usage():
-        tell_label_problems(dict(parse.key_value(label, "--label") for label in options.labels or ()))
+        tell_label_problems(parse.pairs(options.labels or (), "--label"))
     from swarm.model.rules.validate import settings_problems
     from swarm.model.specs import ClusterSettings
 
@@ -127,7 +127,7 @@ def config_of(options: StartOptions, join: JoinTarget | None) -> NodeConfig:
         listen=options.listen,
         advertise=options.advertise,
         hostname=options.hostname,
-        labels=None if options.labels is None else dict(parse.key_value(text, "--label") for text in options.labels),
+        labels=None if options.labels is None else parse.pairs(options.labels, "--label"),
         executor=options.executor,
         refuses=refuses,
         generic=None if options.generic is None else tuple(options.generic),

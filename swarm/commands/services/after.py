@@ -10,13 +10,11 @@ from swarm.model.specs import Dependency, StartCondition
 
 def with_after(flags: Flags, stored: Sequence[Dependency]) -> tuple[Dependency, ...]:
     """The dependencies after the flags have added, replaced and removed some."""
-    return listed(
-        flags, "after", stored, dependency, _key, lambda text, one: text.partition("=")[0].casefold() == _key(one)
-    )
+    return listed(flags, "after", stored, dependency, lambda one: one.service.casefold(), _name_in)
 
 
-def _key(one: Dependency) -> str:
-    return one.service.casefold()
+def _name_in(text: str) -> str:
+    return text.partition("=")[0].casefold()
 
 
 def dependency(text: str) -> Dependency:

@@ -28,8 +28,7 @@ def with_credentials(spec: ServiceSpec) -> ServiceSpec:
 
     Ends the command when they cannot be read.
     """
-    runtime = spec.task.runtime
-    assert isinstance(runtime, ContainerSpec), "only containers have images"
+    runtime = container_of(spec)
     from swarm.executors.base import ExecutorError
     from swarm.executors.docker.pulls import credentials_for  # loads an engine's client, as below
 
@@ -85,13 +84,12 @@ def offered(
     if not is_here and (origin.is_built is False or (origin.is_built is None and _is_known(spec, origin, silent))):
         return None
     digest = origin.offered or ("" if plan else offer(context, runtime.image).digest)
-    return _with_image(spec, with_tag(runtime.image) + (f"@{digest}" if digest else ""))
+    return with_image(spec, with_tag(runtime.image) + (f"@{digest}" if digest else ""))
 
 
 def _is_known(spec: ServiceSpec, origin: ImageOrigin, silent: set[str]) -> bool:
     """Whether an image of unknown origin is the registry's. Ends the command if the registry has another one."""
-    runtime = with_digest(spec, silent, with_note=False).task.runtime
-    assert isinstance(runtime, ContainerSpec)
+    runtime = container_of(with_digest(spec, silent, with_note=False))
     digest = runtime.image.partition("@")[2]
     if digest and digest not in origin.digests:
         stop(
@@ -101,10 +99,13 @@ def _is_known(spec: ServiceSpec, origin: ImageOrigin, silent: set[str]) -> bool:
     return bool(digest)
 
 
-def _with_image(spec: ServiceSpec, image: str) -> ServiceSpec:
-    runtime = spec.task.runtime
-    assert isinstance(runtime, ContainerSpec), "only containers have images"
-    return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, image=image)))
+def with_image(spec: ServiceSpec, image: str) -> ServiceSpec:
+    return evolve(spec, task=evolve(spec.task, runtime=evolve(container_of(spec), image=image)))
+
+
+def container_of(spec: ServiceSpec) -> ContainerSpec:
+    assert isinstance(spec.task.runtime, ContainerSpec), "only containers have images"
+    return spec.task.runtime
 
 
 def offer(context: Context, image: str, *, with_note: bool = True) -> OfferProgress:
@@ -155,11 +156,11 @@ def with_digest(
         if isinstance(error, RegistrySilent):
             silent.add(registry)
         elif context is not None and (digest := _digest_by_login(context, runtime.image)):
-            return _with_image(spec, f"{with_tag(runtime.image)}@{digest}")
+            return with_image(spec, f"{with_tag(runtime.image)}@{digest}")
         if with_note:
             _tell_unknown(runtime.image, str(error))
         return spec
-    return _with_image(spec, image)
+    return with_image(spec, image)
 
 
 def _digest_by_login(context: Context, image: str) -> str:

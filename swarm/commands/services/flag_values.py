@@ -58,16 +58,17 @@ def listed(
     stored: Sequence[T],
     parse_one: Callable[[str], T],
     name_of: Callable[[T], str],
+    name_in: Callable[[str], str] = str,
     removes: Callable[[str, T], bool] | None = None,
 ) -> tuple[T, ...]:
     """The stored list after `--KEY-rm` has removed entries and `--KEY[-add]` has added or replaced some.
 
     `name_of` tells which entries cannot stand side by side: the later one replaces the earlier one. Two different ones in
-    a single command are an error, since one of them would be lost silently. `removes` says whether a text after `--KEY-rm`
-    means an entry; by default it has to be the entry's name.
+    a single command are an error, since one of them would be lost silently. A text after `--KEY-rm` means the entry whose
+    name `name_in` finds in it. Where that is not enough, `removes` says whether it means an entry.
     """
     flag = flag_of(key)
-    means = removes or (lambda text, item: text == name_of(item))
+    means = removes or (lambda text, item: name_in(text) == name_of(item))
     gone: Sequence[str] = flags.get(f"{key}_rm", ())
     for text in gone:
         if not any(means(text, item) for item in stored):

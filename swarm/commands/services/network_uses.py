@@ -54,14 +54,7 @@ def with_networks(task: TaskSpec, flags: Flags) -> TaskSpec:
             raise ValueError(f"--network {shared or own} does not go with another network")
         stored, mode = (), own or NetworkMode.DEFAULT
         flags = {**flags, "network": [] if own or shared else list(named)}
-    networks = listed(
-        flags,
-        "network",
-        stored,
-        network_use,
-        lambda use: use.name.casefold(),
-        lambda text, use: text.casefold() == use.name.casefold(),
-    )
+    networks = listed(flags, "network", stored, network_use, lambda use: use.name.casefold(), str.casefold)
     isolation = evolve(task.runtime.isolation, network_of=shared)
     return evolve(task, runtime=evolve(task.runtime, network=mode, isolation=isolation), networks=networks)
 

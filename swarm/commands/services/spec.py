@@ -186,7 +186,7 @@ def _applied(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     task = spec.task
     for apply in (_with_runtime, with_files, with_networks, _with_resources, _with_restart, _with_placement):
         task = apply(task, flags)
-    ports = listed(flags, "publish", spec.ports, parse.port, _opening, _is_port)
+    ports = listed(flags, "publish", spec.ports, parse.port, _opening, removes=_is_port)
     changed = evolve(
         spec,
         task=task,
@@ -235,14 +235,7 @@ def _refuse(flags: Flags, keys: Iterable[str], why: str) -> None:
 
 
 def _with_container(container: ContainerSpec, flags: Flags) -> ContainerSpec:
-    mounts = listed(
-        flags,
-        "mount",
-        container.mounts,
-        parse.mount,
-        lambda mount: path_of(mount.target),
-        lambda text, mount: path_of(text) == path_of(mount.target),
-    )
+    mounts = listed(flags, "mount", container.mounts, parse.mount, lambda mount: path_of(mount.target), path_of)
     if "shm_size" in flags:
         size = parsed(flags, "shm_size", parse.size_bytes, 0)
         others = [mount for mount in mounts if path_of(mount.target) != parse.SHARED_MEMORY]
@@ -260,7 +253,7 @@ def _with_container(container: ContainerSpec, flags: Flags) -> ContainerSpec:
             [entry for line in container.hosts for entry in host_entries(line)],
             parse.host,
             str,
-            lambda text, entry: text in (entry, entry.partition(":")[0]),
+            removes=lambda text, entry: text in (entry, entry.partition(":")[0]),
         ),
         dns=texts(flags, "dns", container.dns),
         dns_search=texts(flags, "dns_search", container.dns_search),
@@ -345,22 +338,8 @@ def _with_placement(task: TaskSpec, flags: Flags) -> TaskSpec:
     stored = task.placement
     placement = evolve(
         stored,
-        constraints=listed(
-            flags,
-            "constraint",
-            stored.constraints,
-            str,
-            _constraint_name,
-            lambda text, constraint: _constraint_name(text) == _constraint_name(constraint),
-        ),
-        preferences=listed(
-            flags,
-            "placement_pref",
-            stored.preferences,
-            parse.preference,
-            str,
-            lambda text, label: parse.preference(text) == label,
-        ),
+        constraints=listed(flags, "constraint", stored.constraints, str, _constraint_name, _constraint_name),
+        preferences=listed(flags, "placement_pref", stored.preferences, parse.preference, str, parse.preference),
         platforms=listed(
             flags,
             "platform",

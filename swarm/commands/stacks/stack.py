@@ -22,7 +22,7 @@ from swarm.commands.context import Context, ExitCode, stop
 from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.secrets import warn_of_new_line
-from swarm.commands.services.digests import resolved, with_credentials
+from swarm.commands.services.digests import container_of, resolved, with_credentials, with_image
 from swarm.commands.services.services import SERVICES, change
 from swarm.commands.services.tasks import print_tasks
 from swarm.commands.stacks.plan import (
@@ -204,24 +204,19 @@ def _done(context: Context, request: StepRequest) -> object:
 def _with_images(context: Context, stack: Stack, present: Present, options: DeployOptions) -> Iterator[ServiceSpec]:
     """The services with credentials for their images and with present digests. The registry is asked once per image."""
     stored = {view.service.spec.name: view.service.spec.task.runtime for view in present.services}
-    known: dict[str, ContainerSpec] = {}
+    known: dict[str, str] = {}
     silent: set[str] = set()
     for described in stack.services:
         spec = with_credentials(described) if options.with_auth else described
-        runtime, before = spec.task.runtime, stored.get(spec.name)
-        assert isinstance(runtime, ContainerSpec), "a Compose file describes containers"
-        is_new = not isinstance(before, ContainerSpec) or image_name(before.image) != with_tag(runtime.image)
+        image, before = container_of(spec).image, stored.get(spec.name)
+        is_new = not isinstance(before, ContainerSpec) or image_name(before.image) != with_tag(image)
         if options.resolve is Resolve.ALWAYS or (options.resolve is Resolve.CHANGED and is_new):
-            if runtime.image not in known:
-                asked = resolved(context, spec, silent, plan=options.plan).task.runtime
-                assert isinstance(asked, ContainerSpec)
-                if not options.plan and described.name in stack.built and "@" not in asked.image:
-                    stop(
-                        f"image {asked.image} is not on this machine, and no registry has it",
-                        hint=f"run `docker compose -p {stack.name} build`, or add --build",
-                    )
-                known[runtime.image] = asked
-            spec = evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, image=known[runtime.image].image)))
+            if image not in known:
+                known[image] = container_of(resolved(context, spec, silent, plan=options.plan)).image
+                if not options.plan and described.name in stack.built and "@" not in known[image]:
+                    hint = f"run `docker compose -p {stack.name} build`, or add --build"
+                    stop(f"image {known[image]} is not on this machine, and no registry has it", hint=hint)
+            spec = with_image(spec, known[image])
         yield spec
 
 

@@ -13,9 +13,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
-from contextlib import aclosing
 from importlib.resources import files
-from typing import Any
+from typing import Any, TypeVar
 
 from attrs import field, frozen
 
@@ -29,8 +28,11 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Revision
 from swarm.model.store.node_names import author_in, names_of
 from swarm.runtime.errors import SwarmError
+from swarm.runtime.message import Subscribe
 from swarm.wire.messages.control import ExplainService, FollowLogs, ListNodes, ListRevisions, LogItem
 from swarm.wire.messages.overview import WatchCluster
+
+T = TypeVar("T")
 
 TYPES = {
     "html": "text/html; charset=utf-8",
@@ -94,44 +96,41 @@ class Site:
                 return Refusal(405, f"{request.path} does not take {request.method}")
             return Response(200, (("Content-Type", file.type),), file.data)
         found = self._routes.find(request)
-        return found if isinstance(found, Refusal) else await found.handler(found.request)
-
-    async def _changes(self, request: HttpRequest) -> Answer:
-        return _lines(self._cluster)
-
-    async def _cluster(self) -> AsyncGenerator[Any, None]:
-        link = await self._daemon.link()
-        async with link.stream(WatchCluster()) as inlet:
-            async for item in inlet:
-                yield page_changes(item)
-
-    async def _why(self, request: HttpRequest) -> Answer:
         try:
-            link = await self._daemon.link()
-            why = await link.ask(ExplainService(request.parameters["id"]), timeout_s=ASK_TIMEOUT_S)
+            return found if isinstance(found, Refusal) else await found.handler(found.request)
         except SwarmError as error:
             return Refusal(503, error.text)
+
+    async def _changes(self, request: HttpRequest) -> Answer:
+        return self._lines(WatchCluster(), page_changes)
+
+    async def _why(self, request: HttpRequest) -> Answer:
+        link = await self._daemon.link()
+        why = await link.ask(ExplainService(request.parameters["id"]), timeout_s=ASK_TIMEOUT_S)
         return json_response(grouped(why))
 
     async def _history(self, request: HttpRequest) -> Answer:
-        try:
-            link = await self._daemon.link()
-            revisions = await link.ask(ListRevisions(request.parameters["id"]), timeout_s=ASK_TIMEOUT_S)
-            nodes = await link.ask(ListNodes(), timeout_s=ASK_TIMEOUT_S)
-        except SwarmError as error:
-            return Refusal(503, error.text)
+        link = await self._daemon.link()
+        revisions = await link.ask(ListRevisions(request.parameters["id"]), timeout_s=ASK_TIMEOUT_S)
+        nodes = await link.ask(ListNodes(), timeout_s=ASK_TIMEOUT_S)
         return json_response(history(revisions, names_of([view.node for view in nodes])))
 
     async def _output(self, request: HttpRequest) -> Answer:
-        query = FollowLogs(request.parameters["id"], follow=True, tail=TAIL)
+        return self._lines(FollowLogs(request.parameters["id"], follow=True, tail=TAIL), output_line)
 
-        async def lines() -> AsyncGenerator[Any, None]:
-            link = await self._daemon.link()
-            async with link.stream(query) as inlet:
-                async for item in inlet:
-                    yield output_line(item)
+    def _lines(self, request: Subscribe[T], document_of: Callable[[T], Any]) -> Response:
+        """A stream of JSON documents. A failure becomes the last one, since the status was sent before."""
 
-        return _lines(lines)
+        async def body() -> AsyncGenerator[bytes, None]:
+            try:
+                link = await self._daemon.link()
+                async with link.stream(request) as inlet:
+                    async for item in inlet:
+                        yield _line(document_of(item))
+            except SwarmError as error:
+                yield _line({"error": error.text})
+
+        return Response(200, (("Content-Type", LINES_TYPE),), body())
 
 
 def history(revisions: Iterable[Revision], names: Mapping[NodeId, str]) -> list[dict[str, Any]]:
@@ -155,20 +154,6 @@ def output_line(item: LogItem) -> dict[str, Any]:
         "is_error": line.stream is Stream.STDERR,
         "at": line.at,
     }
-
-
-def _lines(items: Callable[[], AsyncGenerator[Any, None]]) -> Response:
-    """A stream of JSON documents. A failure becomes the last one, since the status was sent before."""
-
-    async def body() -> AsyncGenerator[bytes, None]:
-        try:
-            async with aclosing(items()) as found:
-                async for item in found:
-                    yield _line(item)
-        except SwarmError as error:
-            yield _line({"error": error.text})
-
-    return Response(200, (("Content-Type", LINES_TYPE),), body())
 
 
 def _line(value: Any) -> bytes:
