@@ -55,7 +55,7 @@ def run(context: Context, source: str, target: str, *, keeps_owners: bool) -> No
     if bool(there.who) is bool(here.who):
         usage("one of the two has to be in a task, as NAME:PATH, and the other one on this machine")
     if there.who and not there.path:
-        usage(f"{source} names no file: write {source}PATH, or {source}. for all that the task's directory holds")
+        usage(f"{source} names no file: write {source}PATH, as in {source}/tmp/report.txt")
     try:
         if there.who:
             _fetch(context, there, here.path)
