@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any, TypeVar
+
 from attrs import frozen
 
 from swarm.model.changes import Kind
 from swarm.model.objects import StoreObject
+
+T = TypeVar("T", bound=StoreObject)
 
 
 @frozen(weakref_slot=False)
@@ -22,3 +27,8 @@ class Event:
         found = self.after if self.after is not None else self.before
         assert found is not None, "an event has at least one side"
         return found
+
+    def alters(self, cls: type[T], part: Callable[[T], Any]) -> bool:
+        """Whether the object, which is of this class, was created or deleted, or differs in this part."""
+        before, after = self.before, self.after
+        return not isinstance(before, cls) or not isinstance(after, cls) or part(before) != part(after)

@@ -29,10 +29,21 @@ from swarm.model.ids import (
 )
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.people import Person
-from swarm.model.reasons import Reason
+from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.runs import Run, RunState
 from swarm.model.specs import ClusterSettings, FileUse, GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
-from swarm.model.states import FileKind, MoveStep, NodeState, Origin, Role, TaskState, UpdateState
+from swarm.model.states import (
+    COMPLETE,
+    PENDING,
+    RUNNING,
+    FileKind,
+    MoveStep,
+    NodeState,
+    Origin,
+    Role,
+    TaskState,
+    UpdateState,
+)
 
 NEVER = Instant(0.0)
 
@@ -145,6 +156,20 @@ class Task:
     def is_live(self) -> bool:
         """Whether the task is meant to run, or to run to completion."""
         return self.desired <= TaskState.COMPLETE
+
+    @property
+    def is_on_node(self) -> bool:
+        """Whether the task was given to its node and has not ended, whatever is wanted of it."""
+        return PENDING < self.status.state <= RUNNING
+
+    @property
+    def is_up(self) -> bool:
+        """Whether the task runs, and is meant to."""
+        return self.status.state == RUNNING and self.desired <= COMPLETE
+
+    def has_reason(self, code: ReasonCode) -> bool:
+        """Whether the latest decision on the task is of this kind."""
+        return self.reason is not None and self.reason.code is code
 
     @property
     def wait_text(self) -> str:
@@ -513,6 +538,11 @@ class Volume:
     @property
     def id(self) -> str:
         return self.name
+
+    @property
+    def nodes(self) -> list[NodeId]:
+        """The ids of its homes."""
+        return [home.node_id for home in self.homes]
 
 
 StoreObject: TypeAlias = Cluster | Node | Service | Revision | Task | ClusterFile | Network | Volume | DriverVolume

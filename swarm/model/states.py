@@ -30,6 +30,10 @@ class TaskState(IntEnum):
         return self > TaskState.RUNNING
 
 
+# Plain ints for what runs for every task or change: an enum look-up takes 40 ns each time, longer than the comparison.
+PENDING, RUNNING, COMPLETE = int(TaskState.PENDING), int(TaskState.RUNNING), int(TaskState.COMPLETE)
+
+
 class NodeState(IntEnum):
     """The managers' knowledge of a node's agent."""
 
@@ -37,6 +41,11 @@ class NodeState(IntEnum):
     DOWN = 1
     READY = 2
     DISCONNECTED = 3
+
+    @property
+    def is_away(self) -> bool:
+        """Whether the managers have lost contact with the node."""
+        return self in (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
 class Availability(IntEnum):

@@ -5,12 +5,12 @@ Pure. The managers' state is looked at again and again; a task counts as running
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from attrs import define, field, frozen
 
 from swarm.model.ids import NodeId, ServiceId
-from swarm.model.objects import Node, Task
+from swarm.model.objects import Node
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import node_name
@@ -112,7 +112,7 @@ class Course:
         """A drill that begins now."""
         course = cls(node_id, node_name(view, node_id), now)
         for service in view.services():
-            running = [*_running(view.tasks_of_service(service.id))]
+            running = [task for task in view.tasks_of_service(service.id) if task.is_up]
             moved = sum(task.node_id == node_id for task in running)
             if moved and not isinstance(service.spec.mode, JOBS):
                 course._services[service.id] = _Watched(service.spec.name, moved, len(running))
@@ -125,7 +125,7 @@ class Course:
         if self.noticed_s is None and node is not None and node.status.state is not NodeState.READY:
             self.noticed_s = now - self.began
         for id, service in self._services.items():
-            left = sum(task.node_id != self.node_id for task in _running(view.tasks_of_service(id)))
+            left = sum(task.is_up and task.node_id != self.node_id for task in view.tasks_of_service(id))
             if not left and service.gap_began is None:
                 service.gap_began = now
             elif left and service.gap_began is not None:
@@ -151,7 +151,3 @@ class Course:
         return DrillReport(
             self.name, now - self.began, self.leaderless_s, self.noticed_s, back_s, tuple(found), is_over
         )
-
-
-def _running(tasks: Iterable[Task]) -> Iterator[Task]:
-    return (task for task in tasks if task.is_live and task.status.state is TaskState.RUNNING)

@@ -103,7 +103,7 @@ class Reaper:
             case ClusterFile() as file if after is not None:
                 return (_file_key(file.kind, file.name),)
             case Cluster():
-                return (EVERYTHING,) if _limits_changed(before, after) else ()
+                return (EVERYTHING,) if event.alters(Cluster, _limits) else ()
         return ()
 
     def plan(
@@ -163,11 +163,8 @@ def _may_be_reaped(before: Task | None, after: Task) -> bool:
     return after.status.state is not before.status.state and after.status.state.is_terminal
 
 
-def _limits_changed(before: object, after: object) -> bool:
-    if not isinstance(before, Cluster) or not isinstance(after, Cluster):
-        return True
-    old, new = before.settings, after.settings
-    return (old.task_history_limit, old.revision_history_limit) != (new.task_history_limit, new.revision_history_limit)
+def _limits(cluster: Cluster) -> object:
+    return cluster.settings.task_history_limit, cluster.settings.revision_history_limit
 
 
 # --- the slots of a service ----------------------------------------------------------------------------------------

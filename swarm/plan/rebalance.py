@@ -167,7 +167,7 @@ def _next(places: _Places, service: Service, gone: set[TaskId]) -> tuple[Task, N
         return None
     movable: dict[NodeId, Task] = {}
     for task in view.tasks_of_service(service.id):
-        if task.id not in gone and task.is_live and task.status.state is TaskState.RUNNING:
+        if task.id not in gone and task.is_up:
             movable[task.node_id] = task  # the newest there: it has done least
     for source in sorted(movable.keys() & crowds.keys(), key=lambda id: (crowds[id], id), reverse=True):
         if source != target and _lowers(crowds[source], crowds[target], paths[source], paths[target]):

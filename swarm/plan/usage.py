@@ -12,7 +12,6 @@ from attrs import define, field, frozen
 from swarm.model.ids import Instant, ServiceId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import NANO_CPUS_PER_CORE, Measure, ScaleMetric, ServiceSpec
-from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.usage import TaskUsage
 from swarm.plan.autoscale import SETTLED_S, Figure
@@ -127,8 +126,7 @@ def figures(view: StoreView, service: Service, known: Usages, now: Instant) -> S
 
 def _counts(task: Task, now: Instant) -> bool:
     """Whether the task runs, and is healthy, for long enough. One that began in the future did so by another clock."""
-    status = task.status
-    return task.is_live and status.state is TaskState.RUNNING and not 0 <= now - status.running_at < SETTLED_S
+    return task.is_up and not 0 <= now - task.status.running_at < SETTLED_S
 
 
 def _figure(view: StoreView, task: Task, metric: ScaleMetric, place: int, known: KnownUsage | None) -> Figure | None:

@@ -19,7 +19,7 @@ from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.clones import Copies
-from swarm.plan.nodes.leases import AWAY, Leases
+from swarm.plan.nodes.leases import Leases
 from swarm.plan.nodes.liveness import BecomesDisconnected, BecomesDown, Liveness, TasksOrphaned
 from swarm.plan.nodes.patience import given_up
 from swarm.ports.clock import Clock
@@ -147,7 +147,7 @@ class Presence:
     def _end_leases(self, view: StoreView, now: float) -> None:
         """Give up tasks whose nodes are silent, and have surely killed them. Their successors start then."""
         for node in view.nodes():
-            if node.status.state in AWAY and self._sessions.of(node.id) is None:
+            if node.status.state.is_away and self._sessions.of(node.id) is None:
                 text = f"its node {node_name(view, node.id)} is silent, and has killed it by now"
                 self._orphan(self._leases.ended(view, node, now, self._clock.now()), text)
 

@@ -19,7 +19,7 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Ver
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import TaskState
+from swarm.model.states import COMPLETE, PENDING, RUNNING
 from swarm.model.store.idset import PrefixIndex, each, with_id, without_id
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published import PublishedTable
@@ -30,11 +30,6 @@ from swarm.model.store.views import Lineage, PendingTasks, ServiceSlots, Service
 from swarm.model.store.volume_table import VolumeTable
 
 _with_ids = copier_of(Task, "service_id", "node_id")
-
-# Plain ints: an enum look-up takes 40 ns each time, and these comparisons run once per change.
-PENDING = int(TaskState.PENDING)
-RUNNING = int(TaskState.RUNNING)
-COMPLETE = int(TaskState.COMPLETE)
 
 
 class Tables:

@@ -6,7 +6,7 @@ from swarm.model.changes import Advance, Assign, GroupRefusal, Kind, RefusalCode
 from swarm.model.codec.construct import copier_of
 from swarm.model.ids import NO_NODE, NodeId, Version
 from swarm.model.objects import Node, Task, TaskStatus, revision_key
-from swarm.model.store.tables import RUNNING
+from swarm.model.states import RUNNING
 
 with_version = copier_of(Task, "version")
 with_assignment = copier_of(Task, "node_id", "status", "generic", "reason", "version")

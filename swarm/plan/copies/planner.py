@@ -48,7 +48,7 @@ class CopiesPlanner:
             return (event.object.id,) if is_copied else ()
         if event.kind is Kind.TASK:  # one that waits, or has ended with its node
             return memory.lost if isinstance(event.after, Task) and _settles(event.after) else ()
-        return memory.names if event.kind is Kind.NODE and memory.names and _matters(event) else ()
+        return memory.names if event.kind is Kind.NODE and memory.names and event.alters(Node, _counted) else ()
 
     def plan(self, view: StoreView, keys: Collection[str], memory: Copying, now: Instant, ids: Ids) -> Plan[Copying]:
         """The next step for each of these volumes, together with those that are copied with it."""
@@ -85,10 +85,5 @@ def _settles(task: Task) -> bool:
     return task.status.state <= TaskState.PENDING or task.status.state.is_terminal
 
 
-def _matters(event: Event) -> bool:
-    before, after = event.before, event.after
-    if not isinstance(before, Node) or not isinstance(after, Node):
-        return True
-    return (before.status.state, before.fenced_at, before.spec, before.description.executors) != (
-        after.status.state, after.fenced_at, after.spec, after.description.executors,
-    )  # fmt: skip
+def _counted(node: Node) -> object:
+    return node.status.state, node.fenced_at, node.spec, node.description.executors

@@ -12,7 +12,7 @@ from swarm.ca.renewal import renew_at
 from swarm.model.addresses.mesh import SLOW_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
-from swarm.model.states import NodeState, Role
+from swarm.model.states import Role
 from swarm.plan.doctor.facts import READY, Answer, Check, Finding, NoAnswer
 from swarm.plan.doctor.machine import machine_findings
 from swarm.plan.doctor.words import LOCKED, RESTART, START, UNLOCK, shortened, typed
@@ -140,7 +140,7 @@ def _unexamined(one: Examined, why: NoAnswer, *, is_locked: bool) -> Finding:
     if one.waits_for_key:
         return Finding(Check.STATE, f"it is {LOCKED}", UNLOCK, one.name, on=one.name)
     remedy = why.remedy or f"swarm status || {START}"
-    if one.node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED) and is_locked:
+    if one.node.status.state.is_away and is_locked:
         remedy = f"{START}; swarm unlock"
     return Finding(Check.STATE, why.text, remedy, one.name, on=one.name)
 

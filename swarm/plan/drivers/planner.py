@@ -66,7 +66,7 @@ class DriversPlanner:
             (memory.names.discard if after is None else memory.names.add)(event.object.id)
             group = event.object.spec.group
             return (event.object.id, GROUP + group) if group else (event.object.id,)
-        elif event.kind is Kind.NODE and memory.names and _matters(before, after):
+        elif event.kind is Kind.NODE and memory.names and event.alters(Node, _counted):
             sources = [source for sources in memory.of_revisions.values() for source in sources]
             return (*memory.names, *dict.fromkeys(filter(group_of, sources)))
         return ()
@@ -108,10 +108,5 @@ def _live(used: dict[NodeId, list[Task]]) -> list[Task]:
     ]
 
 
-def _matters(before: object, after: object) -> bool:
-    if not isinstance(before, Node) or not isinstance(after, Node):
-        return True
-    return (before.status.state, before.fenced_at) != (
-        after.status.state,
-        after.fenced_at,
-    ) or before.description.drivers != after.description.drivers
+def _counted(node: Node) -> object:
+    return node.status.state, node.fenced_at, node.description.drivers

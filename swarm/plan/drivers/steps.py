@@ -19,7 +19,7 @@ from swarm.model.ids import NO_NODE, Ids, Instant, NodeId, ServiceId
 from swarm.model.mounts import driver_volumes
 from swarm.model.objects import Node, Task
 from swarm.model.specs import DriverDescription, Labels, ServiceSpec, Topology
-from swarm.model.states import ClaimStep, NodeState, Role, TaskState, VolumeScope, VolumeStep
+from swarm.model.states import ClaimStep, NodeState, Role, VolumeScope, VolumeStep
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.fencing import is_fenced
@@ -34,7 +34,6 @@ HOPELESS = frozenset({"INVALID_ARGUMENT", "ALREADY_EXISTS", "OUT_OF_RANGE", "UNI
 HOPELESS_S = 600.0
 UNCERTAIN = frozenset({"CANCELLED", "UNKNOWN", "DEADLINE_EXCEEDED", "ABORTED", "INTERNAL", "UNAVAILABLE"})
 """Codes after which the call may have had its effect."""
-AWAY = (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
 @frozen
@@ -85,7 +84,7 @@ def users(view: StoreView, name: str) -> dict[NodeId, list[Task]]:
         tasks = view.tasks_of_service(service_id) if service_id in by_name else _of_owners(view, volume, service_id)
         for task in tasks:
             spec = specs.get((service_id, task.revision))
-            is_there = task.node_id and TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
+            is_there = task.node_id and task.is_on_node
             if is_there and spec is not None and is_mounted(volume, spec, task):
                 found.setdefault(task.node_id, []).append(task)
     return found
@@ -151,7 +150,7 @@ def _moved(
 def _is_given_up(node: Node | None, able: Abilities) -> bool:
     """Whether a node without tasks needs no longer say that it has unmounted a volume: it left, it is off as an operator says,
     or it is lost and the storage refuses it from the detachment on."""
-    return node is None or is_fenced(node) or (node.status.state in AWAY and able.attaches)
+    return node is None or is_fenced(node) or (node.status.state.is_away and able.attaches)
 
 
 def _new_claims(

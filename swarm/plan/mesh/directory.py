@@ -14,7 +14,6 @@ from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.published import listens_on_node, mesh_ports
 from swarm.model.specs import Port
-from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.mesh.entries import Backend, Line, MeshChange, PortMapping, Publisher
 from swarm.plan.networks.directory import address_of, is_found
@@ -200,5 +199,4 @@ def _shown_of(node: Node) -> tuple[NetworkPeer, bool]:
 
 
 def _peer(node: Node) -> NetworkPeer:
-    is_away = node.status.state in (NodeState.DISCONNECTED, NodeState.DOWN)
-    return NetworkPeer(node.id, address_of(node), node.number, is_away, node.description.tunnel_keys)
+    return NetworkPeer(node.id, address_of(node), node.number, node.status.state.is_away, node.description.tunnel_keys)

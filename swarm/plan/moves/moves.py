@@ -117,8 +117,7 @@ def _arrived(view: StoreView, volume: Volume) -> Volume:
 
 def together(view: StoreView, volume: Volume) -> list[Volume]:
     """The volumes that are used together with this one, which is among them: by tasks, and by services that have none now."""
-    nodes = [home.node_id for home in volume.homes]
-    names = {one.name for one in group_of(view, volume) if [home.node_id for home in one.homes] == nodes}
+    names = {one.name for one in group_of(view, volume) if one.nodes == volume.nodes}
     for task in unfinished(view, volume.name):
         spec = view.spec_of(task)
         if spec is not None:
@@ -201,12 +200,12 @@ def moves_from(view: StoreView, nodes: Iterable[Node], aside: Collection[str] = 
 
 def _movable(view: StoreView, task: Task) -> list[Volume]:
     """The volumes of a running task that are nowhere else, and those that are used together with them."""
-    spec = view.spec_of(task) if task.is_live and task.status.state is TaskState.RUNNING else None
+    spec = view.spec_of(task) if task.is_up else None
     names = () if spec is None else volume_names(spec, task.service_id, task.slot)
     volumes = [volume for name in names if (volume := view.volumes.named(name)) is not None]
 
     def has_to_leave(volume: Volume) -> bool:
-        return volume.move is None and [home.node_id for home in volume.homes] == [task.node_id]
+        return volume.move is None and volume.nodes == [task.node_id]
 
     found = {one.name: one for volume in filter(has_to_leave, volumes) for one in together(view, volume)}
     return [*filter(has_to_leave, found.values())]

@@ -60,7 +60,7 @@ class MovesPlanner:
                 *(memory.names if has_ended else ()),
                 *((DRAINED,) if memory.has_drained and not moves else ()),
             )
-        if event.kind is Kind.NODE and _matters(before, after):
+        if event.kind is Kind.NODE and event.alters(Node, _counted):
             return (*memory.names, DRAINED)
         return ()
 
@@ -84,11 +84,5 @@ class MovesPlanner:
         return Plan(Moving(frozenset(names), has_drained, memory.aside), tuple(groups))
 
 
-def _matters(before: object, after: object) -> bool:
-    if not isinstance(before, Node) or not isinstance(after, Node):
-        return True
-    return (
-        before.status.state is not after.status.state
-        or before.spec != after.spec
-        or before.description.executors != after.description.executors
-    )
+def _counted(node: Node) -> object:
+    return node.status.state, node.spec, node.description.executors

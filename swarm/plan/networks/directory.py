@@ -24,7 +24,7 @@ from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, Service, Task, TaskAddress, revision_key
 from swarm.model.specs import NetworkUse, ServiceSpec
-from swarm.model.states import NodeState, TaskState
+from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import network_version
 from swarm.plan.networks.names import Endpoint, NetworkChange, NetworkPeer
@@ -292,8 +292,7 @@ def address_of(node: Node) -> str:
 
 def is_found(task: Task, node: Node | None) -> bool:
     """Whether names lead to this task. `node` is the task's node."""
-    is_up = node is not None and node.status.state is not NodeState.DOWN
-    return is_up and task.is_live and task.status.state is TaskState.RUNNING
+    return node is not None and node.status.state is not NodeState.DOWN and task.is_up
 
 
 def is_attached(network: Network, node: Node) -> bool:
@@ -355,7 +354,7 @@ def _entry(id: str, spec: ServiceSpec, use: NetworkUse) -> Endpoint:
 
 
 def _share(view: StoreView, task: Task) -> Lines:
-    is_standing = task.node_id != NO_NODE and TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
+    is_standing = task.node_id != NO_NODE and task.is_on_node
     spec = view.spec_of(task) if is_standing or task.is_live else None
     if spec is None or not spec.task.networks:
         return ()

@@ -28,6 +28,6 @@ def fence(view: StoreView, node: Node, now: Instant) -> Group:
     given_up = [
         Advance(task.id, status=status, reason=Reason(ReasonCode.NODE_DOWN, why))
         for task in view.tasks_of_node(node.id)
-        if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
+        if task.is_on_node
     ]
     return (Update(evolve(node, fenced_at=max(now, node.status.since))), *given_up)

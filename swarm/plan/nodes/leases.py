@@ -12,7 +12,8 @@ from collections.abc import Iterator
 
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, Task
-from swarm.model.states import NodeState, TaskState
+from swarm.model.specs import ServiceSpec
+from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.patience import patience_s
 
@@ -25,7 +26,6 @@ KILL_S = 5.0
 CLOCKS = 1.1
 """Clocks of machines may run apart by a tenth."""
 SUCCESSOR_AFTER_S = CLOCKS * (LEASE_S + KILL_S)
-AWAY = (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
 class Leases:
@@ -49,16 +49,13 @@ class Leases:
 
     def ended(self, view: StoreView, node: Node, now: float, wall: Instant) -> Iterator[Task]:
         """The tasks on a node without a session that have surely ended, and whose service waits no longer for the node."""
-        if node.status.state not in AWAY or self.left_s(node.id, now) > 0:
+        if not node.status.state.is_away or self.left_s(node.id, now) > 0:
             return
-        for task in view.tasks_of_node(node.id):
-            if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING:
-                spec = view.spec_of(task)
-                if spec is not None and spec.at_most_one:
-                    after_s = patience_s(spec, view.cluster)
-                    is_down = node.status.state is NodeState.DOWN
-                    if is_down if after_s is None else node.status.since + after_s <= wall:
-                        yield task
+        for task, spec in _leased(view, node):
+            after_s = patience_s(spec, view.cluster)
+            is_down = node.status.state is NodeState.DOWN
+            if is_down if after_s is None else node.status.since + after_s <= wall:
+                yield task
 
 
 def holders(view: StoreView) -> frozenset[NodeId]:
@@ -74,12 +71,12 @@ def may_run_on(view: StoreView, node: Node, now: Instant) -> list[Task]:
 
     The node may have fallen silent by the clock of another leader, which may be ahead of this one's.
     """
-    if node.status.state in AWAY and abs(now - node.status.since) >= SUCCESSOR_AFTER_S:
+    if node.status.state.is_away and abs(now - node.status.since) >= SUCCESSOR_AFTER_S:
         return []
-    return [
-        task
-        for task in view.tasks_of_node(node.id)
-        if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
-        and (spec := view.spec_of(task)) is not None
-        and spec.at_most_one
-    ]
+    return [task for task, _ in _leased(view, node)]
+
+
+def _leased(view: StoreView, node: Node) -> Iterator[tuple[Task, ServiceSpec]]:
+    for task in view.tasks_of_node(node.id):
+        if task.is_on_node and (spec := view.spec_of(task)) is not None and spec.at_most_one:
+            yield task, spec

@@ -5,7 +5,6 @@ from __future__ import annotations
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Task
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.liveness import ORPHAN_AFTER_S
 
@@ -19,11 +18,7 @@ def patience_s(spec: ServiceSpec, cluster: Cluster | None) -> float | None:
 
 def given_up(view: StoreView, node_id: NodeId, now: Instant) -> list[Task]:
     """Tasks of a node that has been DOWN for a day, except those of services that wait longer."""
-    return [
-        task
-        for task in view.tasks_of_node(node_id)
-        if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING and not _waits_longer(view, task, now)
-    ]
+    return [task for task in view.tasks_of_node(node_id) if task.is_on_node and not _waits_longer(view, task, now)]
 
 
 def _waits_longer(view: StoreView, task: Task, now: Instant) -> bool:

@@ -82,7 +82,7 @@ class RuntimesPlanner:
                 continue
             memory.since[node.id] = since
             for task in view.tasks_of_node(node.id):
-                if task.service_id in memory.aside or not TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING:
+                if task.service_id in memory.aside or not task.is_on_node:
                     continue
                 with about(task.service_id):
                     lost_at = _lost_at(task, since, view)

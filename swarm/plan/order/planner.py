@@ -61,18 +61,18 @@ class OrderPlanner:
 
     def dirty(self, event: Event, memory: Watched) -> Iterable[str]:
         """Services whose tasks got ready to start, and those that wait for what has changed."""
-        before, after = event.before, event.after
+        after = event.after
         match event.object:
             case Task() as task:
                 found = {id for id, needed in memory.ids.items() if task.service_id in needed} if memory.ids else set()
-                if isinstance(after, Task) and after.waits_for and _is_news(before, after):
+                if isinstance(after, Task) and after.waits_for and event.alters(Task, _states):
                     found.add(after.service_id)
                 return found
             case Service() as service:
                 name = service.spec.name.casefold()
                 found = {id for id, names in memory.names.items() if name in names} if memory.names else set()
                 return found | {service.id} if service.spec.after or service.id in memory.names else found
-            case Node() if memory.ids and _is_other_state(before, after):
+            case Node() if memory.ids and event.alters(Node, lambda node: (node.status.state, node.description.silent)):
                 return tuple(memory.ids)
         return ()
 
@@ -99,18 +99,8 @@ class OrderPlanner:
         return Plan(memory, tuple(groups), wake)
 
 
-def _is_news(before: object, after: Task) -> bool:
-    return (
-        not isinstance(before, Task)
-        or before.status.state is not after.status.state
-        or before.desired is not after.desired
-    )
-
-
-def _is_other_state(before: object, after: object) -> bool:
-    if not isinstance(before, Node) or not isinstance(after, Node):
-        return True
-    return before.status.state is not after.status.state or before.description.silent != after.description.silent
+def _states(task: Task) -> object:
+    return task.status.state, task.desired
 
 
 def _release(service: Service, memory: Watched, conditions: Conditions) -> Iterable[Advance]:

@@ -14,7 +14,7 @@ from attrs import define, field, frozen
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.objects import NEVER, Service, Task
 from swarm.model.specs import Dependency, Replicated, ServiceSpec, StartCondition
-from swarm.model.states import NodeState, TaskState
+from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.liveness import FINDING_PERIOD_S_MIN, FINDING_PERIODS
 from swarm.plan.runs.verdict import verdict_of
@@ -24,7 +24,6 @@ REPORT_S = 5.0
 """Seconds in which a node that is back has told which of its tasks have ended. Its Docker Engine starts at the same time."""
 LED_S = FINDING_PERIODS * FINDING_PERIOD_S_MIN + REPORT_S
 """The same for all nodes after a change of leader: those that do not find it in time are no longer READY by then."""
-_RUNNING = TaskState.RUNNING
 
 
 @frozen
@@ -107,7 +106,7 @@ class Conditions:
 
     def _count_running(self, tasks: Iterable[Task]) -> int:
         """Number of tasks that run, and pass their health check if they have one."""
-        return sum(task.status.state is _RUNNING and task.is_live and self._is_there(task) for task in tasks)
+        return sum(task.is_up and self._is_there(task) for task in tasks)
 
     def _is_there(self, task: Task) -> bool:
         node, spec = self.view.node(task.node_id), self.view.spec_of(task)

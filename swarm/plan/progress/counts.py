@@ -73,9 +73,7 @@ def _finished(tasks: Iterable[Task]) -> int:
     return sum(
         1
         for task in newest.values()
-        if task.status.state is TaskState.COMPLETE
-        and task.reason is not None
-        and task.reason.code is ReasonCode.NOT_RESTARTED
+        if task.status.state is TaskState.COMPLETE and task.has_reason(ReasonCode.NOT_RESTARTED)
     )
 
 
@@ -84,7 +82,5 @@ def _running(view: StoreView, tasks: Iterable[Task]) -> int:
     return sum(
         1
         for task in tasks
-        if task.status.state is TaskState.RUNNING
-        and task.is_live
-        and ((node := view.node(task.node_id)) is None or node.status.state is not NodeState.DOWN)
+        if task.is_up and ((node := view.node(task.node_id)) is None or node.status.state is not NodeState.DOWN)
     )

@@ -24,9 +24,7 @@ def drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
     """
     node = view.node(node_id)
     state = node.status.state if node is not None else NodeState.DOWN
-    held = [
-        task for task in view.tasks_of_node(node_id) if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
-    ]
+    held = [task for task in view.tasks_of_node(node_id) if task.is_on_node]
     if state is NodeState.DOWN:
         left = [task for task in held if task.is_live]
         if held and not left:

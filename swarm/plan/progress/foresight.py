@@ -234,7 +234,7 @@ def _newcomers(store: Store, added: Iterable[Node], known: set[str], now: Instan
 
 
 def _running(store: Store, id: ServiceId) -> list[Task]:
-    return [task for task in store.tasks_of_service(id) if task.is_live and task.status.state is TaskState.RUNNING]
+    return [task for task in store.tasks_of_service(id) if task.is_up]
 
 
 def _outages(

@@ -54,14 +54,11 @@ class RunsPlanner:
 
     def dirty(self, event: Event, memory: Counted) -> Iterable[str]:
         """Jobs that were declared or changed, and those of which a task has ended."""
-        before, after = event.before, event.after
+        after = event.after
         if isinstance(after, Task):
             if after.job_iteration is None or after.status.state < TaskState.COMPLETE:
                 return ()
-            if isinstance(before, Task) and (before.status.state, before.desired) == (
-                after.status.state,
-                after.desired,
-            ):
+            if not event.alters(Task, lambda task: (task.status.state, task.desired)):
                 return ()
             left = memory.left.get(after.service_id, 1)
             if left > 1:

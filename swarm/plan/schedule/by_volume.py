@@ -66,7 +66,7 @@ def _in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
     if task.desired is TaskState.READY or (task.origin is Origin.UPDATE and UpdateOrder.START_FIRST in orders):
         return frozenset()
     others = view.slots_of_service(task.service_id).get(task.slot, ())
-    nodes = {other.node_id for other in others if TaskState.ASSIGNED <= other.status.state <= TaskState.RUNNING}
+    nodes = {other.node_id for other in others if other.is_on_node}
     return frozenset([id for id in nodes if (node := view.node(id)) is not None and is_ready(node)])
 
 

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 
 from swarm.model.ids import NodeId, Slot
 from swarm.model.mounts import driver_volumes, local_volumes, volume_names
-from swarm.model.objects import Task, Volume
+from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.model.states import MoveStep, TaskState
+from swarm.model.states import MoveStep
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.volumes.homes import Stay, node_of
@@ -43,7 +43,8 @@ def stay_with_companion(view: StoreView, spec: ServiceSpec, slot: Slot) -> Stay 
     if service is None:
         return Stay(frozenset(), f"there is no service {name}, whose network it is to have", WRONG_NODE)
     label = f"{name}.{slot}"
-    placed = [task for task in view.slots_of_service(service.id).get(slot, ()) if _is_there(task)]
+    tasks = view.slots_of_service(service.id).get(slot, ())
+    placed = [task for task in tasks if task.is_live and task.node_id and task.is_on_node]
     if not placed:
         return Stay(frozenset(), f"waiting for {label}, whose network it has: that has no node yet", WRONG_NODE)
     newest = max(placed, key=lambda task: (task.created_at, task.id))
@@ -81,8 +82,3 @@ def _next_homes(view: StoreView, volume: Volume) -> frozenset[NodeId]:
 
 def _names(view: StoreView, nodes: Iterable[NodeId]) -> str:
     return ", ".join(sorted(node_name(view, id) for id in nodes))
-
-
-def _is_there(task: Task) -> bool:
-    """Whether the task is on its node, or about to be, and is to stay."""
-    return task.is_live and bool(task.node_id) and TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING

@@ -28,6 +28,7 @@ from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.schedule.filters import is_offer_changed
 from swarm.plan.schedule.words import cores, size
 
 MESSAGE = "rejected by the constraint enforcer"
@@ -66,7 +67,7 @@ class ConstraintEnforcer:
                 return (after.node_id,)
         elif event.kind is Kind.NODE and isinstance(after, Node):
             assert before is None or isinstance(before, Node)
-            if before is None or _matters(before, after):
+            if before is None or is_offer_changed(before, after):
                 changed[after.id] = JUST_NOW
                 return (after.id,)
         return ()
@@ -195,12 +196,3 @@ def rejection(task: Task, error: str, now: Instant, spec: ServiceSpec | None) ->
         return Advance(task.id, desired=TaskState.SHUTDOWN, reason=Reason(ReasonCode.CONSTRAINT, error))
     status = evolve(task.status, state=TaskState.REJECTED, at=now, applied_at=now, message=MESSAGE, error=error)
     return Advance(task.id, status=status, reason=Reason(ReasonCode.CONSTRAINT, error))
-
-
-def _matters(before: Node, after: Node) -> bool:
-    return (
-        before.spec != after.spec
-        or before.description != after.description
-        or before.role is not after.role
-        or before.status.address != after.status.address
-    )

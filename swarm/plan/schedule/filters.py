@@ -84,6 +84,16 @@ def is_ready(node: Node) -> bool:
     return node.status.state is _READY and node.spec.availability is _ACTIVE
 
 
+def is_offer_changed(before: Node, after: Node) -> bool:
+    """Whether a node has changed in a way that constraints or reservations can see."""
+    return (
+        before.spec != after.spec
+        or before.description != after.description
+        or before.role is not after.role
+        or before.status.address != after.status.address
+    )
+
+
 def fixed_failure(need: Need, node: Node) -> Filter | None:
     """The first filter that the node fails regardless of its tasks; None if it passes them all."""
     if node.status.state is not _READY or node.spec.availability is not _ACTIVE:

@@ -8,7 +8,7 @@ from swarm.model.ids import Instant
 from swarm.model.objects import Task
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import TaskState
+from swarm.model.states import COMPLETE, PENDING
 from swarm.plan.schedule import report
 from swarm.plan.schedule.by_volume import by_stay, claim, why_not_there
 from swarm.plan.schedule.companions import companion_of, is_bound
@@ -24,10 +24,6 @@ EXPLAIN_AGAIN_S = 1.0
 SHARED_TASKS_MAX = 4096
 """A service with more tasks gets its own pool as soon as it places one; see `_uses_shared_pool`."""
 SHARED_TASKS_MIN = 16
-
-# Enum look-ups take longer than the comparisons, which run for every task and every event.
-_PENDING = int(TaskState.PENDING)
-_COMPLETE = int(TaskState.COMPLETE)
 
 
 def place_group(turn: Turn, key: str, group: PendingGroup) -> bool:
@@ -144,7 +140,7 @@ def _next(turn: Turn, group: PendingGroup) -> list[Task]:
     tasks: list[Task] = []
     for id in group.next(turn.changes_left):
         task = task_of(id)
-        if task is None or task.status.state > _PENDING or task.desired > _COMPLETE:
+        if task is None or task.status.state > PENDING or task.desired > COMPLETE:
             group.drop(id)
         else:
             tasks.append(task)

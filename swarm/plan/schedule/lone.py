@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from swarm.model.objects import Task
 from swarm.model.specs import TaskSpec
-from swarm.model.states import TaskState
+from swarm.model.states import COMPLETE, PENDING
 from swarm.plan.aside import Stumbled, about
 from swarm.plan.schedule import report
 from swarm.plan.schedule.companions import is_bound
@@ -18,10 +18,6 @@ from swarm.plan.schedule.need import Need
 from swarm.plan.schedule.place import take_lone
 from swarm.plan.schedule.pools import Pool
 from swarm.plan.schedule.turn import Turn, new_assign
-
-# Enum look-ups take longer than the comparisons, which run for every task and every event.
-_PENDING = int(TaskState.PENDING)
-_COMPLETE = int(TaskState.COMPLETE)
 
 
 def place_lone(turn: Turn, keys: Iterable[str]) -> list[str]:
@@ -40,7 +36,7 @@ def place_lone(turn: Turn, keys: Iterable[str]) -> list[str]:
         id = waiting.get(key)
         task = None if id is None or isinstance(id, PendingGroup) else task_of(id)
         # `is_settled`, inlined here and in `groups.py`, since both run for every task.
-        settled = task is None or task.status.state > _PENDING or task.desired > _COMPLETE
+        settled = task is None or task.status.state > PENDING or task.desired > COMPLETE
         spec = None if task is None or settled else lone_spec(task)
         if task is None or spec is None or spec.ports or key in failures or is_bound(turn.view, spec):
             left.append(key)

@@ -17,9 +17,10 @@ from swarm.model.objects import NEVER, Node, Task, revision_key
 from swarm.model.published import node_ports
 from swarm.model.reasons import Reason
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import Origin, TaskState
+from swarm.model.states import COMPLETE, PENDING, RUNNING, Origin, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.schedule.failures import Failures
+from swarm.plan.schedule.filters import is_offer_changed
 from swarm.plan.schedule.fleet import Fleet
 from swarm.plan.schedule.need import Demand, Need, Shape, need_of, shape_of
 from swarm.plan.schedule.pools import ENTRIES_MAX, GroupStanding, Pool
@@ -33,9 +34,6 @@ NEEDS_MAX = 4096
 """Most shapes of requirements that are kept. A cluster has far fewer, each under 1 KiB."""
 
 # Plain ints: enum look-ups take longer than the comparisons, which run for every event of the cluster.
-_PENDING = int(TaskState.PENDING)
-_RUNNING = int(TaskState.RUNNING)
-_COMPLETE = int(TaskState.COMPLETE)
 _FAILED = int(TaskState.FAILED)
 _REJECTED = int(TaskState.REJECTED)
 
@@ -108,7 +106,6 @@ class SchedulerMemory:
         self.needs: dict[Shape, Need] = {}
         """The requirements seen so far, by shape; see `need`."""
         self._pools: dict[str | Need, Pool] = {}
-        self._pool_entries = 0
         self._histories_read: set[ServiceId] = set()
 
     # --- a new leader ----------------------------------------------------------------------------------------------
@@ -124,14 +121,14 @@ class SchedulerMemory:
         group: PendingGroup | None = None
         for _ in range(min(tasks_max, len(to_load))):
             task = task_of(to_load.pop().id)
-            if task is None or task.status.state > _PENDING:
+            if task is None or task.status.state > PENDING:
                 continue
             if (
                 group is not None
                 and task.service_id == group.service_id
                 and task.revision == group.revision
                 and not task.node_id
-                and task.desired <= _COMPLETE
+                and task.desired <= COMPLETE
             ):
                 # Same group as the previous task, which is already queued.
                 group.add(task)
@@ -151,7 +148,7 @@ class SchedulerMemory:
     # --- tasks that wait -------------------------------------------------------------------------------------------
     def add(self, task: Task) -> str:
         """Add a pending task, with or without a node of its own. Returns the key to plan, or an empty one."""
-        if task.desired > _COMPLETE:
+        if task.desired > COMPLETE:
             if task.desired == TaskState.SHUTDOWN:
                 self.stopped[task.id] = None
                 return task.id
@@ -216,28 +213,28 @@ class SchedulerMemory:
         if after is None:
             return self._task_deleted(before)
         state_before, state = before.status.state, after.status.state
-        if state_before > _PENDING:
+        if state_before > PENDING:
             return self._placed_task_changed(before, after)
-        if state > _PENDING:
+        if state > PENDING:
             return self._task_left(before, after)
-        if before.desired <= _COMPLETE < after.desired:
+        if before.desired <= COMPLETE < after.desired:
             self.drop(before)
             return _keys(self.add(after))
         return ()
 
     def _task_created(self, task: Task) -> Iterable[str]:
-        if task.status.state <= _PENDING:
+        if task.status.state <= PENDING:
             return _keys(self.add(task))
         if task.node_id:
             self.fleet.touch(task.node_id)
         return ()
 
     def _task_deleted(self, task: Task) -> Iterable[str]:
-        if task.status.state <= _PENDING:
+        if task.status.state <= PENDING:
             self.stopped.pop(task.id, None)
             self.drop(task)
             return ()
-        if task.node_id and (task.status.state <= _RUNNING or task.desired <= _COMPLETE):
+        if task.node_id and (task.status.state <= RUNNING or task.desired <= COMPLETE):
             return self._freed(task.node_id)
         return ()
 
@@ -257,10 +254,10 @@ class SchedulerMemory:
         return ()
 
     def _placed_task_changed(self, before: Task, after: Task) -> Iterable[str]:
-        ended = before.status.state <= _RUNNING < after.status.state
+        ended = before.status.state <= RUNNING < after.status.state
         if ended and (after.status.state == _FAILED or after.status.state == _REJECTED):
             self.failures.record(revision_key(after.service_id, after.revision), after)
-        if after.node_id and (ended or before.desired <= _COMPLETE < after.desired):
+        if after.node_id and (ended or before.desired <= COMPLETE < after.desired):
             return self._freed(after.node_id)
         return ()
 
@@ -302,11 +299,11 @@ class SchedulerMemory:
         """
         for id, node_id in self.in_flight.items():
             task = view.task(id)
-            if task is not None and task.node_id == node_id and task.status.state > _PENDING:
+            if task is not None and task.node_id == node_id and task.status.state > PENDING:
                 self.settled.add(id)
                 continue
             self.fleet.touch(node_id)
-            if task is not None and task.status.state <= _PENDING:
+            if task is not None and task.status.state <= PENDING:
                 self.enqueue(self.add(task))
         self.in_flight.clear()
 
@@ -362,7 +359,7 @@ class SchedulerMemory:
             # New failures arrive as events; a service that has only waiting tasks has no history.
             if view.count_tasks_of_service(service_id) > len(group.tasks):
                 for task in view.tasks_of_service(service_id):
-                    if task.status.state > _RUNNING:
+                    if task.status.state > RUNNING:
                         self.failures.record(revision_key(service_id, task.revision), task)
                 self.expire(now)  # the history may reach further back
         return self.failures.faulty(key)
@@ -381,9 +378,6 @@ def _matters(before: Node, after: Node) -> bool:
     """Whether a change of a node can affect placement."""
     return (
         before.status.state is not after.status.state
-        or before.spec != after.spec
-        or before.description != after.description
-        or before.role is not after.role
-        or before.status.address != after.status.address
         or before.number != after.number
+        or is_offer_changed(before, after)
     )

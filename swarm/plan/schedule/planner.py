@@ -17,7 +17,7 @@ from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant
 from swarm.model.objects import Cluster, Node, Task
-from swarm.model.states import TaskState
+from swarm.model.states import PENDING
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
@@ -29,7 +29,6 @@ from swarm.plan.schedule.turn import PLACEMENTS_A_PLAN, Turn, is_settled
 TASKS_A_PLAN = 5_000
 """Most pending tasks that a new leader reads in one plan: about 4 ms."""
 # Enum look-ups take longer than the comparisons, which run for every task and every event.
-_PENDING = int(TaskState.PENDING)
 _TASK = Kind.TASK
 
 
@@ -56,7 +55,7 @@ class Scheduler:
             assert after is None or isinstance(after, Task)
             # A task that was made for its node already has one: it may change while its confirmation is being
             # committed.
-            if after is not None and memory.in_flight.get(after.id) == after.node_id and after.status.state > _PENDING:
+            if after is not None and memory.in_flight.get(after.id) == after.node_id and after.status.state > PENDING:
                 del memory.in_flight[after.id]  # its own decision: the most frequent event, so checked first
                 return ()
             assert before is None or isinstance(before, Task)
@@ -69,7 +68,7 @@ class Scheduler:
             memory.service_removed(event.object.id)  # type: ignore[arg-type]  # the kind says that it is a service
         elif memory.blocked and (
             kind in (Kind.VOLUME, Kind.DRIVER_VOLUME)
-            or (kind is Kind.CLUSTER and _settings(before) != _settings(after))
+            or (kind is Kind.CLUSTER and event.alters(Cluster, lambda cluster: cluster.settings))
         ):
             return (RETRY,)
         return ()
@@ -137,7 +136,3 @@ def _as_group(turn: Turn, key: str) -> PendingGroup | None:
         turn.memory.forget(key)
         return None
     return turn.memory.group(key, task.service_id, task.revision)
-
-
-def _settings(cluster: object) -> object:
-    return cluster.settings if isinstance(cluster, Cluster) else None

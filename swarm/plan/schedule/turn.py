@@ -10,7 +10,7 @@ from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import GenericResource
-from swarm.model.states import TaskState
+from swarm.model.states import COMPLETE, PENDING, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.schedule.by_volume import Claims
 from swarm.plan.schedule.filters import failure, obstacle
@@ -26,9 +26,6 @@ CONFIRMED_MESSAGE = "confirmed on its node"
 STOPPED_MESSAGE = "stopped before it was placed"
 
 new_assign = constructor_of(Assign)
-# Enum look-ups take longer than the comparisons, which run for every task and every event.
-_PENDING = int(TaskState.PENDING)
-_COMPLETE = int(TaskState.COMPLETE)
 
 
 class Turn:
@@ -99,7 +96,7 @@ class Turn:
 
 def is_settled(task: Task) -> bool:
     """Whether the task has a node or no longer wants one. The view may be newer than the events seen so far."""
-    return task.status.state > _PENDING or task.desired > _COMPLETE
+    return task.status.state > PENDING or task.desired > COMPLETE
 
 
 def _with_predecessor(placed: Reason, before: Reason) -> Reason:

@@ -192,7 +192,7 @@ class ServiceContext:
         which the node fell silent. DOWN is declared three heartbeat periods later, so those are subtracted for a DOWN
         node.
         """
-        if status.state not in (NodeState.DOWN, NodeState.DISCONNECTED):
+        if not status.state.is_away:
             return None
         if self.spec.at_most_one:
             return None  # the dispatcher gives its tasks up once they have surely ended (plan/nodes/leases.py)

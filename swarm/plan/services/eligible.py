@@ -7,7 +7,7 @@ from enum import Enum
 from swarm.model.objects import Node
 from swarm.model.reasons import ReasonCode
 from swarm.model.states import Availability, NodeState, TaskState
-from swarm.plan.schedule.filters import Filter, fixed_failure
+from swarm.plan.schedule.filters import Filter, fixed_failure, is_offer_changed
 from swarm.plan.services.context import ServiceContext, because, satisfies
 from swarm.plan.services.slots import Slot, stop
 
@@ -66,10 +66,4 @@ def concerns(before: Node | None, after: Node | None) -> bool:
     """Whether a change of a node can change its state for any service."""
     if before is None or after is None:
         return True
-    return (
-        before.spec != after.spec
-        or before.role is not after.role
-        or before.status.state is not after.status.state
-        or before.status.address != after.status.address
-        or before.description != after.description
-    )
+    return before.status.state is not after.status.state or is_offer_changed(before, after)

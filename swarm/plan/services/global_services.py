@@ -117,5 +117,5 @@ def _give_up_ended(ctx: ServiceContext, slot: Slot, standing: Standing) -> None:
 
 def _finished(ctx: ServiceContext, slot: Slot) -> bool:
     newest = slot.newest
-    gave_up = newest is not None and newest.reason is not None and newest.reason.code is ReasonCode.NOT_RESTARTED
+    gave_up = newest is not None and newest.has_reason(ReasonCode.NOT_RESTARTED)
     return gave_up and finished_task(ctx, slot) is not None

@@ -57,7 +57,7 @@ def progress_of(slot: Slot) -> SlotProgress:
     if any(task.is_live for task in slot.tasks):
         return SlotProgress.ACTIVE
     newest = slot.newest
-    given_up = newest is not None and newest.reason is not None and newest.reason.code is ReasonCode.NOT_RESTARTED
+    given_up = newest is not None and newest.has_reason(ReasonCode.NOT_RESTARTED)
     return SlotProgress.FAILED if given_up else SlotProgress.FREE
 
 

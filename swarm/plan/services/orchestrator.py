@@ -21,12 +21,12 @@ from typing import ClassVar, TypeAlias
 
 from attrs import field, frozen
 
-from swarm.model.changes import Advance, Kind
+from swarm.model.changes import Advance
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, NodeId, ServiceId
 from swarm.model.objects import Cluster, Node, Service, Task
 from swarm.model.reasons import ReasonCode
-from swarm.model.states import Availability, NodeState, TaskState
+from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
@@ -130,7 +130,7 @@ class Orchestrator(ABC):
                 return (service.id,)
             case Node() as node if self.node_concerns(_as_node(event.before), _as_node(event.after)):
                 return (node_key(node.id),)
-            case Cluster() if event.kind is Kind.CLUSTER and _replacement_changed(event):
+            case Cluster() if event.alters(Cluster, _patience):
                 return (EVERYTHING,)
         return ()
 
@@ -272,20 +272,13 @@ class Orchestrator(ABC):
 
 def is_unwell(node: Node) -> bool:
     """Whether a task that is assigned to the node now may have to leave it."""
-    return (
-        node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED)
-        or node.spec.availability is not Availability.ACTIVE
-    )
+    return node.status.state.is_away or node.spec.availability is not Availability.ACTIVE
 
 
 def _as_node(value: object) -> Node | None:
     return value if isinstance(value, Node) else None
 
 
-def _replacement_changed(event: Event) -> bool:
-    """Whether the settings changed that decide when a silent node's tasks are replaced."""
-    before, after = event.before, event.after
-    if not isinstance(before, Cluster) or not isinstance(after, Cluster):
-        return True
-    old, new = before.settings, after.settings
-    return (old.replace_after_s, old.heartbeat_period_s) != (new.replace_after_s, new.heartbeat_period_s)
+def _patience(cluster: Cluster) -> object:
+    """The settings that decide when a silent node's tasks are replaced."""
+    return cluster.settings.replace_after_s, cluster.settings.heartbeat_period_s

@@ -59,7 +59,7 @@ def repair(ctx: ServiceContext, slot: Slot) -> Repair:
             promote(ctx, slot, kept, work)
         if not slot.node:
             wake_at_loss(ctx, slot, kept)
-        if kept.reason is not None and kept.reason.code is ReasonCode.WAITING:
+        if kept.has_reason(ReasonCode.WAITING):
             work.changes.append(
                 Advance(kept.id, reason=because(ReasonCode.PLACED, "its node is back and it still runs"))
             )

@@ -88,7 +88,7 @@ def given_up_task(ctx: ServiceContext, slot: Slot, by_this_plan: Task | None = N
     newest = slot.newest
     if newest is None or not ctx.is_clean(newest):
         return None
-    is_given_up = not newest.is_live and newest.reason is not None and newest.reason.code is ReasonCode.NOT_RESTARTED
+    is_given_up = not newest.is_live and newest.has_reason(ReasonCode.NOT_RESTARTED)
     return newest if is_given_up or newest is by_this_plan else None
 
 
@@ -133,7 +133,7 @@ def candidate(ctx: ServiceContext, number: int, tasks: Iterable[Task]) -> Candid
     standing = [task for task in tasks if task.is_live] or tasks[-1:]
     node = standing[0].node_id
     steady = len(standing) == 1 and bool(node) and ctx.place(node) is NodeCondition.FINE
-    runs = any(task.is_live and task.status.state is TaskState.RUNNING for task in standing)
+    runs = any(task.is_up for task in standing)
     return Candidate(number, node, runs, steady)
 
 

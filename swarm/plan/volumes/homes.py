@@ -186,7 +186,7 @@ def has_the_only_data(view: StoreView, task: Task) -> bool:
     spec = view.spec_of(task)
     for name in () if spec is None else volume_names(spec, task.service_id, task.slot):
         volume = view.volumes.named(name)
-        if volume is not None and [home.node_id for home in volume.homes] == [task.node_id]:
+        if volume is not None and volume.nodes == [task.node_id]:
             return True
     return False
 
@@ -206,7 +206,7 @@ def _listed(names: Collection[str]) -> str:
 
 def _uses(view: StoreView, task: Task) -> bool:
     """Whether the task is on its node to stay. What is on a lost node may have been given up for another one."""
-    if not task.is_live or not TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING:
+    if not task.is_live or not task.is_on_node:
         return False
     node = view.node(task.node_id)
     return node is not None and node.status.state is NodeState.READY
@@ -214,7 +214,7 @@ def _uses(view: StoreView, task: Task) -> bool:
 
 def unfinished(view: StoreView, name: str) -> list[Task]:
     """All tasks with a volume that may still write to it, wherever they are, and whatever is wanted of them."""
-    return _tasks_by_name(view, name, lambda task: TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING)
+    return _tasks_by_name(view, name, lambda task: task.is_on_node)
 
 
 def wanted_with(view: StoreView, name: str) -> list[Task]:
