@@ -19,7 +19,6 @@ from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.plan.progress.foreseen import Foresight
 from swarm.plan.progress.foresight import Happening, foresee
-from swarm.plan.progress.preview import dump_of
 from swarm.ports.entropy import SystemEntropy
 
 NODES = scaled(1_000, 10)
@@ -54,7 +53,7 @@ def lose_one(store: Store) -> tuple[Foresight, list[float]]:
     """The answer, and the seconds of each turn."""
     turns: list[float] = []
     began = time.thread_time()
-    work = foresee(dump_of(store), store.version, Happening(frozenset({NodeId("n3")})), NOW, SystemEntropy())
+    work = foresee(store.dump(), store.version, Happening(frozenset({NodeId("n3")})), NOW, SystemEntropy())
     while True:
         try:
             next(work)

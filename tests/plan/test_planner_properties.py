@@ -27,7 +27,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder
-from swarm.plan.progress.preview import dump_of, preview
+from swarm.plan.progress.preview import preview
 from swarm.plan.reap import Reaper
 from swarm.plan.schedule.enforce import ConstraintEnforcer, Watched
 from swarm.plan.schedule.planner import Scheduler
@@ -282,10 +282,10 @@ def test_a_plan_is_what_then_happens_and_changes_nothing(
     wanted = Replicated(replicas) if replicas is not None and isinstance(mode, Replicated) else mode
     placement = Placement(constraints)
     changed = spec(mode=wanted, version="2" if another else "1", update=config, placement=placement)
-    before = dump_of(world.store)
+    before = world.store.dump()
     steps = preview(world.store, changed, world.now, CountingIds("p"))
     assert steps == preview(world.store, changed, world.now, CountingIds("p")), "any leader shows the same"
-    assert dump_of(world.store) == before
+    assert world.store.dump() == before
     old = {task.id for task in world.live()}
     world.declare(changed)
     world.pass_time(200)

@@ -37,7 +37,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.spelling import as_stored
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.counts import keeps_failing
-from swarm.plan.progress.preview import dump_of, preview_slices
+from swarm.plan.progress.preview import preview_slices
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.runtime.actor import on
 from swarm.runtime.turn import StreamTurn, Turn
@@ -113,7 +113,7 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
             else:
                 writes.update_service(view, update.id, update.version, spec, NodeId(""), now)
                 service = find_service(view, update.id)
-            slices = preview_slices(dump_of(view), view.version, spec, now, self._manager.entropy)
+            slices = preview_slices(view.dump(), view.version, spec, now, self._manager.entropy)
             return views.planned(service, warnings, await in_slices(slices))
 
         self.answer_in_job(turn, answer)

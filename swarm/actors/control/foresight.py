@@ -13,7 +13,6 @@ from swarm.model.states import NodeState, Role
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.foreseen import Foresight
 from swarm.plan.progress.foresight import Happening, foresee, newcomers
-from swarm.plan.progress.preview import dump_of
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
@@ -36,7 +35,7 @@ class ForesightApi(OperatorsActor):
             view = await self._barrier()
             happening = _happening(view, request, self._manager.entropy)
             happening = evolve(happening, loses_leader=self._me in happening.lost)
-            slices = foresee(dump_of(view), view.version, happening, self._clock.now(), self._manager.entropy)
+            slices = foresee(view.dump(), view.version, happening, self._clock.now(), self._manager.entropy)
             found = await in_slices(slices)
             return evolve(found, tasks=found.tasks[:TASKS_MAX], left_out=max(0, len(found.tasks) - TASKS_MAX))
 

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from swarm.model.driver_volumes import DriverVolume, VolumeOwner
 from swarm.model.mounts import GROUP, driver_volumes, group_of
 from swarm.model.objects import Revision
+from swarm.model.store.users import Users, put_user
 
 
 class DriverVolumeTable:
@@ -20,7 +21,7 @@ class DriverVolumeTable:
         """By name, in order of creation."""
         self._owned: dict[tuple[str, VolumeOwner], str] = {}
         """The volume of a group that a slot has."""
-        self._users: dict[str, dict[str, Revision]] = {}
+        self._users: Users[str] = {}
         """Revisions by the sources of their mounts, then by their store key."""
 
     def named(self, name: str) -> DriverVolume | None:
@@ -62,19 +63,9 @@ class DriverVolumeTable:
                 self._owned.pop((before.spec.group, owner), None)
         if after is not None:
             self._owned.update(dict.fromkeys([(after.spec.group, owner) for owner in after.owners], after.id))
-        if after is not None:
             self._volumes[after.id] = after
         elif before is not None:
             del self._volumes[before.id]
 
-    def put_revision(self, before: Revision | None, after: Revision | None) -> None:
-        """Add or remove a revision's uses. A revision never changes."""
-        revision = after if after is not None else before
-        assert revision is not None, "a change has at least one side"
-        for source in driver_volumes(revision.spec):
-            if after is not None:
-                self._users.setdefault(source, {})[after.id] = after
-                continue
-            del self._users[source][revision.id]
-            if not self._users[source]:
-                del self._users[source]
+    def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
+        put_user(self._users, driver_volumes(revision.spec), revision, is_stored=is_stored)

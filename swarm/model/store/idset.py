@@ -50,11 +50,6 @@ def each(ids: IdSet) -> Iterable[str]:
     return (ids,) if isinstance(ids, str) else ids
 
 
-def size(ids: IdSet) -> int:
-    """Number of ids."""
-    return 1 if isinstance(ids, str) else len(ids)
-
-
 class PrefixIndex:
     """Ids by their first two characters, to find those with a prefix without a scan of the table.
 

@@ -163,15 +163,15 @@ class Judge:
             refusal = judge_update(before, object)
             if refusal is not None:
                 raise Refused(refusal)
-        if isinstance(object, Service) and isinstance(before, Service) and object.spec.name != before.spec.name:
-            self._take_name(object)
-            if before.spec.name.casefold() != object.spec.name.casefold():
-                self._names[before.spec.name.casefold()] = None
-        if isinstance(object, Service):
+        if isinstance(object, Service) and isinstance(before, Service):
+            if object.spec.name != before.spec.name:
+                self._take_name(object)
+                if before.spec.name.casefold() != object.spec.name.casefold():
+                    self._names[before.spec.name.casefold()] = None
             self._check_numbers(object)
-        if isinstance(object, Service) and isinstance(before, Service) and object.spec.ports != before.spec.ports:
-            self._free_ports(before)
-            self._take_ports(object)
+            if object.spec.ports != before.spec.ports:
+                self._free_ports(before)
+                self._take_ports(object)
         self._put(kind, before, self._stamped(object))
 
     def _delete(self, change: Delete) -> None:
@@ -309,12 +309,10 @@ class Judge:
             if other.number == network.number:
                 text = f"network {other.name} has number {other.number} already"
                 raise _refused(RefusalCode.EXISTS, Kind.NETWORK, network.id, text)
-            if overlap(other.subnet, network.subnet):
-                text = f"subnet {network.subnet} overlaps {other.subnet}, which is network {other.name}'s"
-                raise _refused(RefusalCode.EXISTS, Kind.NETWORK, network.id, text)
-            if network.subnet_ipv6 and other.subnet_ipv6 and overlap(other.subnet_ipv6, network.subnet_ipv6):
-                text = f"subnet {network.subnet_ipv6} overlaps {other.subnet_ipv6}, which is network {other.name}'s"
-                raise _refused(RefusalCode.EXISTS, Kind.NETWORK, network.id, text)
+            for ours, theirs in ((network.subnet, other.subnet), (network.subnet_ipv6, other.subnet_ipv6)):
+                if ours and theirs and overlap(theirs, ours):
+                    text = f"subnet {ours} overlaps {theirs}, which is network {other.name}'s"
+                    raise _refused(RefusalCode.EXISTS, Kind.NETWORK, network.id, text)
 
     def _check_only_cluster(self, cluster: Cluster) -> None:
         stored = self._tables.cluster

@@ -11,6 +11,7 @@ from swarm.model.addresses.subnets import highest_number
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Network, Revision, Service, network_key
 from swarm.model.specs import FIRST_VERSION, NetworkUse, TaskSpec
+from swarm.model.store.users import Users, put_user
 from swarm.model.versions import network_version
 
 
@@ -24,7 +25,7 @@ class NetworkTable:
         """By store key, in order of creation."""
         self._attachable: dict[str, Network] = {}
         """Those that every node is on, by store key."""
-        self._users: dict[str, dict[str, Revision]] = {}
+        self._users: Users[str] = {}
         """Revisions that use a network, by its store key, then theirs. Removed networks are included."""
         self._holders: dict[str, dict[int, ServiceId]] = {}
         """The services with an address of their own on a network, by its store key and `Service.numbers`."""
@@ -89,17 +90,9 @@ class NetworkTable:
             del self._networks[before.id]
             self._attachable.pop(before.id, None)
 
-    def put_revision(self, before: Revision | None, after: Revision | None) -> None:
-        """Add or remove a revision's uses. A revision never changes."""
-        revision = after if after is not None else before
-        assert revision is not None, "a change has at least one side"
-        for key in {network_key(use.name) for use in revision.spec.task.networks}:
-            if after is not None:
-                self._users.setdefault(key, {})[after.id] = after
-                continue
-            del self._users[key][revision.id]
-            if not self._users[key]:
-                del self._users[key]
+    def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
+        keys = {network_key(use.name) for use in revision.spec.task.networks}
+        put_user(self._users, keys, revision, is_stored=is_stored)
 
     def put_service(self, before: Service | None, after: Service | None) -> None:
         """Update the service's numbers."""

@@ -44,12 +44,10 @@ class PublishedTable:
             for port in node_ports(after.spec):
                 self._nodes.setdefault(port, {})[after.id] = None
 
-    def put_revision(self, before: Revision | None, after: Revision | None) -> None:
-        """Add or remove a revision. It never changes."""
-        revision = after if after is not None else before
-        if revision is None or not revision.spec.ports or not mesh_ports(revision.spec):
+    def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
+        if not revision.spec.ports or not mesh_ports(revision.spec):
             return
-        count = self._revisions.get(revision.service_id, 0) + (-1 if after is None else 1)
+        count = self._revisions.get(revision.service_id, 0) + (1 if is_stored else -1)
         if count:
             self._revisions[revision.service_id] = count
         else:

@@ -12,6 +12,7 @@ from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile, Revision, name_key
 from swarm.model.specs import FileUse
 from swarm.model.states import FileKind
+from swarm.model.store.users import Users, put_user
 
 
 class FileTable:
@@ -22,7 +23,7 @@ class FileTable:
     def __init__(self) -> None:
         self._versions: dict[str, tuple[ClusterFile, ...]] = {}
         """Versions by `name_key`, ascending. Names are in order of creation."""
-        self._users: dict[str, dict[FileNumber, dict[str, Revision]]] = {}
+        self._users: dict[str, Users[FileNumber]] = {}
         """Revisions that use a file, by `name_key`, version and store key. Removed versions are included."""
 
     # --- reading ---------------------------------------------------------------------------------------------------
@@ -82,30 +83,13 @@ class FileTable:
         if after is not None:
             versions.append(after)
         if versions:
-            self._versions[key] = tuple(sorted(versions, key=_number_of))
+            self._versions[key] = tuple(sorted(versions, key=lambda it: it.number))
         else:
             del self._versions[key]
 
-    def put_revision(self, before: Revision | None, after: Revision | None) -> None:
-        """Add or remove a revision's uses. A revision never changes."""
-        revision = after if after is not None else before
-        assert revision is not None, "a change has at least one side"
-        for use in revision.spec.task.files:
-            key = name_key(use.kind, use.name)
-            if after is not None:
-                self._users.setdefault(key, {}).setdefault(use.number, {})[after.id] = after
-            else:
-                self._forget(key, use.number, revision)
-
-    def _forget(self, key: str, number: FileNumber, revision: Revision) -> None:
-        numbers = self._users.get(key, {})
-        users = numbers.get(number, {})
-        users.pop(revision.id, None)  # a spec may use one version twice
-        if not users:
-            numbers.pop(number, None)
-        if not numbers:
-            self._users.pop(key, None)
-
-
-def _number_of(file: ClusterFile) -> FileNumber:
-    return file.number
+    def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
+        uses = [(name_key(use.kind, use.name), use.number) for use in revision.spec.task.files]
+        for key, number in dict.fromkeys(uses):  # a spec may use one version twice
+            put_user(self._users.setdefault(key, {}), [number], revision, is_stored=is_stored)
+            if not self._users[key]:
+                del self._users[key]

@@ -58,17 +58,13 @@ class Store(Tables):
                 results.append(self._apply_group(group, index, events))
         return results, events
 
-    def dump(self) -> list[StoreObject]:
-        """Every object, in an order that `restore` accepts. Later changes do not affect the list."""
-        return self._rows()
-
     def restore(self, objects: Iterable[StoreObject], index: Version) -> list[Event]:
         """Replace all content with a dump made at `index`. The events describe the differences."""
         tables = Tables()
         tables.load(objects)
-        before = {(kind_of(it), it.id): it for it in self._rows()}
+        before = {(kind_of(it), it.id): it for it in self.dump()}
         events: list[Event] = []
-        for after in tables._rows():
+        for after in tables.dump():
             kind = kind_of(after)
             old = before.pop((kind, after.id), None)
             if old != after:
@@ -149,4 +145,4 @@ class Store(Tables):
         elif kind is Kind.DRIVER_VOLUME:
             self.volumes.of_drivers.put(cast("DriverVolume | None", before), cast("DriverVolume | None", after))
         else:
-            self._put_cluster(cast("Cluster | None", after))
+            self._cluster = cast("Cluster | None", after)

@@ -195,8 +195,6 @@ class Tables:
         return None if lineage is None else lineage.use(number)
 
     # --- changing --------------------------------------------------------------------------------------------------
-    def _put_cluster(self, after: Cluster | None) -> None:
-        self._cluster = after
 
     def _put_node(self, before: Node | None, after: Node | None) -> None:
         self._count_hostname(before, after)
@@ -237,15 +235,15 @@ class Tables:
             self._service_ids.remove(before.id)
 
     def _put_revision(self, before: Revision | None, after: Revision | None) -> None:
-        self.files.put_revision(before, after)
-        self.networks.put_revision(before, after)
-        self.published.put_revision(before, after)
-        self.volumes.put_revision(before, after)
+        revision = after if after is not None else before
+        assert revision is not None, "a change has at least one side"
+        for table in (self.files, self.networks, self.published, self.volumes):
+            table.put_revision(revision, is_stored=after is not None)
         if after is not None:
             lineage = self._lineages.get(after.service_id)
             if lineage is None:
                 lineage = self._lineages[after.service_id] = Lineage(after.service_id)
-            lineage.revisions = tuple(sorted((*lineage.revisions, RevisionUse(after)), key=_number_of))
+            lineage.revisions = tuple(sorted((*lineage.revisions, RevisionUse(after)), key=lambda use: use.number))
         elif before is not None:
             lineage = self._lineages[before.service_id]
             lineage.revisions = tuple([use for use in lineage.revisions if use.number != before.number])
@@ -339,8 +337,7 @@ class Tables:
         if not holder.ids:
             del self._holders[before.node_id]
 
-    def _rows(self) -> list[StoreObject]:
-        """Every object, in an order in which each can be inserted: after the objects that it refers to."""
+    def dump(self) -> list[StoreObject]:
         rows: list[StoreObject] = [] if self._cluster is None else [self._cluster]
         rows += self._nodes.values()
         rows += self.files.all()
@@ -372,7 +369,7 @@ class Tables:
                 case Node():
                     self._put_node(None, it)
                 case Cluster():
-                    self._put_cluster(it)
+                    self._cluster = it
                 case ClusterFile():
                     self.files.put(None, it)
                 case Network():
@@ -390,7 +387,3 @@ def _counts(task: Task) -> tuple[bool, bool]:
     """
     holds = PENDING < task.status.state <= RUNNING
     return holds and task.desired <= COMPLETE, holds
-
-
-def _number_of(use: RevisionUse) -> int:
-    return use.number

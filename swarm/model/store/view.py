@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Protocol
 
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
-from swarm.model.objects import Cluster, Node, Revision, Service, Task
+from swarm.model.objects import Cluster, Node, Revision, Service, StoreObject, Task
 from swarm.model.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.network_table import NetworkTable
@@ -110,4 +110,8 @@ class StoreView(Protocol):
 
     def ids_with_prefix(self, kind: str, prefix: str) -> Iterator[str]:
         """Ids of nodes, services or tasks (`kind` is a `Kind` value) that start with `prefix`, sorted."""
+        ...
+
+    def dump(self) -> list[StoreObject]:
+        """Every object after those that it refers to, as `Store.restore` takes them. Later changes do not affect the list."""
         ...

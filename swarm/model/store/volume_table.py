@@ -5,10 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from swarm.model.ids import ServiceId
 from swarm.model.mounts import local_volumes
 from swarm.model.objects import Revision, Volume
 from swarm.model.specs import ContainerSpec
 from swarm.model.store.driver_volumes import DriverVolumeTable
+from swarm.model.store.users import Users, put_user
 
 
 class VolumeTable:
@@ -19,11 +21,11 @@ class VolumeTable:
     def __init__(self) -> None:
         self._volumes: dict[str, Volume] = {}
         """By name, in order of creation."""
-        self._users: dict[str, dict[str, Revision]] = {}
+        self._users: Users[str] = {}
         """Revisions that mount a volume, by the mount's source, then by their store key."""
-        self._templates: dict[str, dict[str, Revision]] = {}
+        self._templates: Users[str] = {}
         """Those of them whose source has placeholders."""
-        self._followers: dict[str, dict[str, Revision]] = {}
+        self._followers: Users[str] = {}
         """Revisions with volumes whose tasks have the network of another service's, by the name of that one in lower case."""
         self.of_drivers = DriverVolumeTable()
 
@@ -40,6 +42,10 @@ class VolumeTable:
         """The stored revisions of any service with a mount of this source, placeholders included. Their order may differ
         between members."""
         return self._users.get(source, {}).values()
+
+    def services(self, *sources: str) -> list[ServiceId]:
+        """The ids of the services that have such revisions, sorted. Some of them may be removed."""
+        return sorted({revision.service_id for source in sources for revision in self.users(source)})
 
     def sources(self) -> Collection[str]:
         """The sources of all stored revisions' mounts. A live view."""
@@ -62,19 +68,11 @@ class VolumeTable:
         elif before is not None:
             del self._volumes[before.id]
 
-    def put_revision(self, before: Revision | None, after: Revision | None) -> None:
-        """Add or remove a revision's uses. A revision never changes."""
-        revision = after if after is not None else before
-        assert revision is not None, "a change has at least one side"
-        self.of_drivers.put_revision(before, after)
+    def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
+        self.of_drivers.put_revision(revision, is_stored=is_stored)
         sources, runtime = local_volumes(revision.spec), revision.spec.task.runtime
-        companion = runtime.isolation.companion.casefold() if sources and type(runtime) is ContainerSpec else ""
-        uses = [(self._users, source) for source in sources] + [(self._followers, companion)] * bool(companion)
-        uses += [(self._templates, source) for source in sources if "{{" in source]
-        for index, name in uses:
-            if after is not None:
-                index.setdefault(name, {})[after.id] = after
-                continue
-            del index[name][revision.id]
-            if not index[name]:
-                del index[name]
+        if sources and type(runtime) is ContainerSpec:
+            put_user(self._users, sources, revision, is_stored=is_stored)
+            put_user(self._templates, [source for source in sources if "{{" in source], revision, is_stored=is_stored)
+            if companion := runtime.isolation.companion:
+                put_user(self._followers, [companion.casefold()], revision, is_stored=is_stored)

@@ -61,7 +61,7 @@ class PlannedStep:
 
 def preview(view: StoreView, new_spec: ServiceSpec, now: Instant, ids: Ids) -> list[PlannedStep]:
     """What creating or updating the service would do, all at once. See `preview_slices`."""
-    return in_one_go(preview_slices(dump_of(view), view.version, new_spec, now, ids))
+    return in_one_go(preview_slices(view.dump(), view.version, new_spec, now, ids))
 
 
 def preview_slices(
@@ -80,23 +80,6 @@ def preview_slices(
     yield from _play(rehearsal, service_id)
     after = [task for task in store.tasks_of_service(service_id) if task.is_live]
     return (yield from _compare(store, before, after))
-
-
-def dump_of(view: StoreView) -> list[StoreObject]:
-    """Every object of a view, in the order in which a store restores them."""
-    if isinstance(view, Store):
-        return view.dump()
-    rows: list[StoreObject] = [view.cluster] if view.cluster is not None else []
-    rows += view.nodes()
-    rows += view.files.all()
-    rows += view.networks.all()
-    rows += [*view.volumes.all(), *view.volumes.of_drivers.all()]
-    rows += view.services()
-    owners = dict.fromkeys([service.id for service in view.services()] + [task.service_id for task in view.tasks()])
-    for service_id in owners:
-        rows += view.revisions_of(service_id)
-    rows += view.tasks()
-    return rows
 
 
 # --- the rehearsal -------------------------------------------------------------------------------------------------

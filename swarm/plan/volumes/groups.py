@@ -31,6 +31,5 @@ def _uses(view: StoreView, name: str) -> Iterator[frozenset[str]]:
 
 def services_with(view: StoreView, name: str) -> list[Service]:
     """The services whose present spec may name the volume, by id."""
-    sources = {name, *view.volumes.templates()}
-    ids = {revision.service_id for source in sources for revision in view.volumes.users(source)}
-    return [found for id in sorted(ids) if (found := view.service(id)) is not None]
+    ids = view.volumes.services(name, *view.volumes.templates())
+    return [found for id in ids if (found := view.service(id)) is not None]

@@ -151,8 +151,7 @@ def tasks_with(view: StoreView, volume: LocalVolume) -> list[Task]:
     elif "{{" in volume.source:
         tasks = view.tasks_of_service(volume.service_id)
     else:
-        services = sorted({revision.service_id for revision in view.volumes.users(volume.source)})
-        tasks = (task for service_id in services for task in view.tasks_of_service(service_id))
+        tasks = (task for id in view.volumes.services(volume.source) for task in view.tasks_of_service(id))
     revisions = {(it.service_id, it.number) for it in view.volumes.users(volume.source)}
     return [task for task in tasks if task.node_id and (task.service_id, task.revision) in revisions]
 
@@ -230,7 +229,7 @@ def users_of(view: StoreView, name: str) -> list[Task]:
 def _tasks_by_name(view: StoreView, name: str, counts: Callable[[Task], bool]) -> list[Task]:
     found: list[Task] = []
     for source in {name, *view.volumes.templates()}:
-        for id in sorted({revision.service_id for revision in view.volumes.users(source)}):
+        for id in view.volumes.services(source):
             for task in view.tasks_of_service(id):
                 spec = view.spec_of(task) if counts(task) else None
                 if spec is not None and name in volume_names(spec, id, task.slot):
@@ -250,6 +249,5 @@ def _copies_wanted(spec: ServiceSpec, volume: LocalVolume) -> int:
 
 def _most_wanted(view: StoreView, volume: LocalVolume) -> int:
     """The same for all services that have the volume. At least one: a service without tasks keeps its data."""
-    services = {revision.service_id for revision in view.volumes.users(volume.source)}
-    present = [service for id in services if (service := view.service(id)) is not None]
+    present = [service for id in view.volumes.services(volume.source) if (service := view.service(id)) is not None]
     return max([1, *(_copies_wanted(service.spec, volume) for service in present)])

@@ -43,10 +43,8 @@ class VolumesPlanner:
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[VolumesMemory, Iterable[str]]:
         """Start with the tasks of all services that have local volumes."""
-        services = {revision.service_id for source in view.volumes.sources() for revision in view.volumes.users(source)}
-        return VolumesMemory(frozenset(aside)), [
-            task.id for id in sorted(services) for task in view.tasks_of_service(id)
-        ]
+        services = view.volumes.services(*view.volumes.sources())
+        return VolumesMemory(frozenset(aside)), [task.id for id in services for task in view.tasks_of_service(id)]
 
     def dirty(self, event: Event, memory: VolumesMemory) -> Iterable[str]:
         before, after = event.before, event.after

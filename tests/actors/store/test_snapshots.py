@@ -40,7 +40,7 @@ async def test_a_snapshot_gives_the_same_store_elsewhere(autojump_clock: object)
         all(len(chunk) == SNAPSHOT_CHUNK_BYTES for chunk in chunks[:-1]) and 0 < len(chunks[-1]) <= SNAPSHOT_CHUNK_BYTES
     )
     tables = await tables_of(chunks)
-    assert tables._rows() == store.dump()
+    assert tables.dump() == store.dump()
     assert list(tables.pending_tasks()) == list(store.pending_tasks())
     assert len({id(task.node_id) for task in tables.tasks() if task.node_id}) == 7, "tasks share their node's id"
 

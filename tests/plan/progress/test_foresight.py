@@ -18,7 +18,7 @@ from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S
 from swarm.plan.order.waits import LED_S
 from swarm.plan.progress.foreseen import Foresight
 from swarm.plan.progress.foresight import NO_QUORUM, Happening, foresee, newcomers
-from swarm.plan.progress.preview import PLANNERS, dump_of
+from swarm.plan.progress.preview import PLANNERS
 from swarm.plan.slices import in_one_go
 from tests.plan.moves.world import MovingWorld
 from tests.plan.volumes.world import database
@@ -49,7 +49,7 @@ def foreseen(world: World, *, lost: str = "", drained: str = "", added: int = 0,
     new = newcomers(next(iter(world.store.nodes())), added, 10, CountingIds("new"))
     happening = Happening(frozenset(map(NodeId, lost.split())), frozenset(map(NodeId, drained.split())), new)
     happening = evolve(happening, loses_leader=leader in lost.split())
-    found = in_one_go(foresee(dump_of(world.store), version, happening, world.now, CountingIds("p")))
+    found = in_one_go(foresee(world.store.dump(), version, happening, world.now, CountingIds("p")))
     assert world.store.version == version
     return found
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm.model.ids import NodeId
 from swarm.model.specs import Global, Mode, Placement, Replicated, ReplicatedJob, UpdateConfig
 from swarm.model.states import Availability, UpdateOrder, UpdateState
-from swarm.plan.progress.preview import STEPS_MAX, PlannedStep, dump_of, preview, preview_slices
+from swarm.plan.progress.preview import STEPS_MAX, PlannedStep, preview, preview_slices
 from tests.plan.world import CountingIds, World, spec
 
 
@@ -107,7 +107,7 @@ def test_a_large_update_is_rehearsed_in_few_steps() -> None:
 def test_a_large_plan_is_made_in_small_slices() -> None:
     """Whoever computes it answers others in between; a leader that did not would lose its followers."""
     world = running(2000)
-    slices = preview_slices(dump_of(world.store), world.store.version, spec(replicas=5000), world.now, CountingIds("p"))
+    slices = preview_slices(world.store.dump(), world.store.version, spec(replicas=5000), world.now, CountingIds("p"))
     assert sum(1 for _ in slices) > 2000 // 500 + 3000 // 250 + 3000 // 1000 + 3000 // 500 + 5000 // 500
 
 
@@ -121,18 +121,3 @@ def test_the_plan_is_what_then_happens() -> None:
     assert {step.slot: step.node_id for step in steps} == happened
     assert isinstance(world.service().spec.mode, Replicated)
     assert NodeId("c") in happened.values()
-
-
-def test_a_view_that_is_no_store_is_dumped_as_its_store_would_be() -> None:
-    class View:
-        def __getattr__(self, name: str) -> object:
-            return getattr(world.store, name)
-
-    world = running(2)
-    world.write_secret()
-    world.create(spec("removed"))
-    world.run()
-    world.remove("removed")
-    dumped = dump_of(View())  # type: ignore[arg-type]
-    assert sorted(dumped, key=repr) == sorted(world.store.dump(), key=repr)
-    assert [type(it) for it in dumped] == [type(it) for it in world.store.dump()]
