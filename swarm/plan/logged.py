@@ -8,7 +8,7 @@ from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import node_name, task_name
 from swarm.model.store.view import StoreView
 from swarm.plan.narration import events_of
 
@@ -20,7 +20,7 @@ def describe_entry(view: StoreView, changes: Iterable[Event], now: Instant) -> I
         if isinstance(after, Task):
             yield from _task(view, before if isinstance(before, Task) else None, after)
         elif isinstance(before, Task):
-            yield f"task {_name(view, before)} forgotten"
+            yield f"task {task_name(view, before)} forgotten"
         elif change.kind is not Kind.REVISION:  # their services tell what they change
             found = list(events_of(view, (change,), now))
             yield from (f"{it.subject} {it.name} {it.action}{_because(it.by, it.text)}" for it in found)
@@ -29,7 +29,7 @@ def describe_entry(view: StoreView, changes: Iterable[Event], now: Instant) -> I
 
 
 def _task(view: StoreView, before: Task | None, task: Task) -> Iterator[str]:
-    name, reason = _name(view, task), task.reason.text if task.reason is not None else ""
+    name, reason = task_name(view, task), task.reason.text if task.reason is not None else ""
     if before is None:
         yield f"task {name} made" + (f": {reason}" if reason else "")
         return
@@ -37,26 +37,19 @@ def _task(view: StoreView, before: Task | None, task: Task) -> Iterator[str]:
         yield f"task {name} goes to {node_name(view, task.node_id)}: {reason}"
         return
     if task.desired is not before.desired:
-        yield f"task {name} shall be {_word(task.desired)}" + (f": {reason}" if task.reason != before.reason else "")
+        yield f"task {name} shall be {task.desired.name.lower()}" + (
+            f": {reason}" if task.reason != before.reason else ""
+        )
     if task.status.state is not before.status.state:
         why = task.status.error or (f"exit code {task.status.exit_code}" if task.status.exit_code else "")
-        yield f"task {name} is {_word(task.status.state)}" + (f": {why}" if why else "")
+        yield f"task {name} is {task.status.state.name.lower()}" + (f": {why}" if why else "")
     elif task.status.error and task.status.error != before.status.error:
         yield f"task {name} waits: {task.status.error}"
-
-
-def _name(view: StoreView, task: Task) -> str:
-    spec = view.spec_of(task)
-    return f"{spec.name}.{spec.part(task.slot, node_name(view, task.node_id))}" if spec is not None else task.id
 
 
 def _of(change: Event) -> str:
     object = change.object
     return object.spec.name if isinstance(object, Service) else str(getattr(object, "name", "") or object.id)
-
-
-def _word(state: object) -> str:
-    return str(getattr(state, "name", state)).lower()
 
 
 def _because(by: str, text: str) -> str:

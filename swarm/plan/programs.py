@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
+from swarm.plan.wording import cut
 
 PREFIX_MIN = 2
 """Fewer characters are treated as a mistake, not as the beginning of an id."""
@@ -51,5 +52,4 @@ def named_here(known: Iterable[tuple[str, Task]], who: str, here: Collection[str
 
 def command_text(command: Iterable[str]) -> str:
     """A command in one line, as a shell takes it."""
-    text = shlex.join(command)
-    return text if len(text) <= TEXT_MAX else text[: TEXT_MAX - 3] + "..."
+    return cut(shlex.join(command), TEXT_MAX)

@@ -15,6 +15,7 @@ from swarm.model.specs import Replicated
 from swarm.model.store.view import StoreView
 from swarm.plan.autoscale import ScaleStep
 from swarm.plan.services.revise import revise
+from swarm.plan.wording import plural
 
 AUTHOR = "scaling"
 """The author of these revisions."""
@@ -23,7 +24,7 @@ AUTHOR = "scaling"
 def scaled(view: StoreView, service: Service, replicas: int, why: str, now: Instant) -> Group:
     """The group that gives the service this number of replicas."""
     assert isinstance(service.spec.mode, Replicated), "no other service scales by itself"
-    note = f"{_tasks(replicas)}: {why}, {_tasks(service.spec.mode.replicas)} before"
+    note = f"{plural(replicas, 'task')}: {why}, {plural(service.spec.mode.replicas, 'task')} before"
     spec = evolve(service.spec, mode=Replicated(replicas))
     return revise(view, service, spec, now, author=AUTHOR, note=note, keeps_previous=True)
 
@@ -32,7 +33,3 @@ def steps_of(view: StoreView, service_id: ServiceId) -> tuple[ScaleStep, ...]:
     """The changes that are on record, newest first."""
     own = [revision for revision in view.revisions_of(service_id) if revision.author == AUTHOR]
     return tuple([ScaleStep(revision.created_at, revision.note) for revision in reversed(own)])
-
-
-def _tasks(number: int) -> str:
-    return f"{number} task{'' if number == 1 else 's'}"

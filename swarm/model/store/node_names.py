@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from swarm.model.ids import NodeId, is_id
-from swarm.model.objects import Node
+from swarm.model.objects import Node, Task
 from swarm.model.store.view import StoreView
 
 ID_SHOWN = 8
@@ -26,6 +26,12 @@ def node_name(view: StoreView, id: NodeId) -> str:
     node = view.node(id) if id else None
     hostname = "" if node is None else node.description.hostname
     return _name(id, hostname, view.count_nodes_called(hostname) > 1)
+
+
+def task_name(view: StoreView, task: Task) -> str:
+    """`web.3`, or `agent.w1` for a task without a slot. The id if its spec is gone."""
+    spec = view.spec_of(task)
+    return task.id if spec is None else f"{spec.name}.{spec.part(task.slot, node_name(view, task.node_id))}"
 
 
 def author_name(view: StoreView, author: str) -> str:

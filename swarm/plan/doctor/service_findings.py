@@ -18,7 +18,8 @@ from swarm.model.states import TaskState
 from swarm.plan.doctor.facts import Check, Door, Finding, NameOnNetwork, ServiceFacts
 from swarm.plan.doctor.node_findings import Examined
 from swarm.plan.doctor.sources import let_in
-from swarm.plan.doctor.words import listed, shortened, typed
+from swarm.plan.doctor.words import shortened, typed
+from swarm.plan.wording import listed
 
 DOORS_MAX = 100
 """Published ports that are tried through a node. With more, each examination takes others."""

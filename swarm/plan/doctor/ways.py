@@ -19,7 +19,8 @@ from swarm.model.states import Role
 from swarm.plan.doctor.facts import Answer, Check, Finding, WayFacts
 from swarm.plan.doctor.node_findings import Examined
 from swarm.plan.doctor.sources import let_in, trusted
-from swarm.plan.doctor.words import listed, shortened, typed
+from swarm.plan.doctor.words import shortened, typed
+from swarm.plan.wording import listed
 
 REFUSED = "refused"
 """In the reason, when the machine answers but nothing listens there."""

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from shlex import quote
 
-NAMED_MAX = 5
+from swarm.plan.wording import cut
+
 TEXT_MAX = 500
 """Characters of what a node says about itself. Its own messages are shorter."""
 PATH_MAX = 4096
@@ -19,15 +19,9 @@ LOCKED = "locked: it waits for its unlock key, which swarm unlock-key shows on a
 UNLOCK = "swarm unlock"
 
 
-def listed(names: Sequence[str]) -> str:
-    """Up to `NAMED_MAX` names."""
-    rest = len(names) - NAMED_MAX
-    return ", ".join(names[:NAMED_MAX]) + (f" and {rest} more" if rest > 0 else "")
-
-
 def shortened(text: str) -> str:
     """Up to `TEXT_MAX` characters of a node's text."""
-    return text if len(text) <= TEXT_MAX else text[: TEXT_MAX - 3] + "..."
+    return cut(text, TEXT_MAX)
 
 
 def typed(text: str) -> str:

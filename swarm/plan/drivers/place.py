@@ -15,6 +15,7 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.drivers.steps import description_of, users
 from swarm.plan.volumes.homes import Stay
+from swarm.plan.wording import listed
 
 WITHOUT = "cannot have its volume"
 NODES_MAX = 3
@@ -147,9 +148,7 @@ def _with_room(
 
 # --- words ---------------------------------------------------------------------------------------------------------
 def _named(view: StoreView, nodes: Collection[Node]) -> str:
-    names = sorted(node_name(view, node.id) for node in nodes)
-    more = f" and {len(names) - NODES_MAX} more" if len(names) > NODES_MAX else ""
-    return ", ".join(names[:NODES_MAX]) + more
+    return listed(sorted(node_name(view, node.id) for node in nodes), NODES_MAX)
 
 
 def _silence(view: StoreView, driver: str) -> str:

@@ -16,7 +16,7 @@ from swarm.model.ids import Ids, Instant, NodeId, NodeNumber, ServiceId, Version
 from swarm.model.objects import Cluster, Node, NodeStatus, StoreObject, Task, TaskStatus
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import Availability, NodeState, Role, TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import node_name, task_name
 from swarm.model.store.store import Store
 from swarm.plan.moves.planner import MovesPlanner
 from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, Leases
@@ -68,7 +68,9 @@ def foresee(
     waiting = [task for task in store.pending_tasks() if task.is_live] if happening.added else []
     running = {id: _running(store, id) for id in dict.fromkeys(task.service_id for task in before)}
     if not found.has_quorum:
-        lost = [ForeseenTask(_name(store, task), _node(store, task), "", text=NO_QUORUM) for task in before]
+        lost = [
+            ForeseenTask(task_name(store, task), node_name(store, task.node_id), "", text=NO_QUORUM) for task in before
+        ]
         return evolve(found, tasks=_sorted(lost), outages=tuple(_outages(store, running, happening, now)))
     order = OrderPlanner(is_new_leader=happening.loses_leader)
     planners = [order if planner is OrderPlanner else planner() for planner in (*PLANNERS, MovesPlanner)]
@@ -209,7 +211,7 @@ def _fates(store: Store, before: Sequence[Task], now: Instant) -> Slices[tuple[l
         after = store.task(task.id)
         successors = _successors(store, task)
         if successors:
-            tasks.append(_fate(store, successors[-1], now, _node(store, task)))
+            tasks.append(_fate(store, successors[-1], now, node_name(store, task.node_id)))
         elif after is not None and after.is_live:
             staying += 1
         else:
@@ -222,9 +224,11 @@ def _fates(store: Store, before: Sequence[Task], now: Instant) -> Slices[tuple[l
 def _fate(store: Store, task: Task, began: Instant, origin: str = "") -> ForeseenTask:
     now = store.task(task.id) or task
     if not now.node_id:
-        return ForeseenTask(_name(store, now), origin, "", text=now.status.error or "no node was found yet")
+        return ForeseenTask(task_name(store, now), origin, "", text=now.status.error or "no node was found yet")
     after_s = max(0.0, _started_at(now) - began)
-    return ForeseenTask(_name(store, now), origin, _node(store, now), after_s, now.reason.text if now.reason else "")
+    return ForeseenTask(
+        task_name(store, now), origin, node_name(store, now.node_id), after_s, now.reason.text if now.reason else ""
+    )
 
 
 def _newcomers(store: Store, added: Iterable[Node], known: set[str], now: Instant) -> list[ForeseenTask]:
@@ -257,16 +261,6 @@ def _usual_start_s(tasks: Sequence[Task]) -> float:
 
 def _started_at(task: Task) -> Instant:
     return task.status.running_at or task.status.applied_at  # its present status may be the first one of a running task
-
-
-def _name(store: Store, task: Task) -> str:
-    spec = store.spec_of(task)
-    node = _node(store, task)
-    return f"{spec.name}.{spec.part(task.slot, node)}" if spec is not None else task.id
-
-
-def _node(store: Store, task: Task) -> str:
-    return node_name(store, task.node_id) if task.node_id else ""
 
 
 def _sorted(tasks: Iterable[ForeseenTask]) -> tuple[ForeseenTask, ...]:

@@ -26,6 +26,7 @@ from swarm.plan.services.context import PlanDraft, ServiceContext
 from swarm.plan.services.restart import end_text
 from swarm.plan.services.revise import can_return
 from swarm.plan.slices import Slices, in_one_go
+from swarm.plan.wording import plural
 
 SLICE = 500
 """Slots or tasks examined in one slice: 1 to 4 ms."""
@@ -114,7 +115,7 @@ def tasks_in_slices(view: StoreView, service_id: ServiceId) -> Slices[list[Task]
 
 def _removal(view: StoreView, service_id: ServiceId, tasks: Collection[Task]) -> ServiceProgress:
     left = [task for task in tasks if not task.status.state.is_terminal]
-    text = f"{len(left)} task{'s' if len(left) != 1 else ''} stopping" if left else "all tasks have stopped"
+    text = f"{plural(len(left), 'task')} stopping" if left else "all tasks have stopped"
     silent = Counter(task.node_id for task in left if _is_silent(view.node(task.node_id)))
     waits = tuple(f"{count} on {node_name(view, id)}, which does not answer" for id, count in sorted(silent.items()))
     if not tasks:

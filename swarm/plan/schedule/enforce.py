@@ -29,7 +29,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
 from swarm.plan.schedule.filters import is_offer_changed
-from swarm.plan.schedule.words import cores, size
+from swarm.plan.wording import cores, size
 
 MESSAGE = "rejected by the constraint enforcer"
 LATE_S = 60.0

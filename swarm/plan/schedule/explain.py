@@ -18,17 +18,25 @@ from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.constraints import Constraint
 from swarm.model.ids import NO_NODE, NodeId, ServiceId
 from swarm.model.objects import Node, Task
-from swarm.model.specs import Platform, ServiceSpec
+from swarm.model.specs import ServiceSpec
 from swarm.model.states import NodeState, Origin, Role, UpdateState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.offers import why_without
 from swarm.plan.schedule.by_volume import by_stay
-from swarm.plan.schedule.filters import Filter, failures, missing_devices, missing_plugins, obstacle, refused
+from swarm.plan.schedule.filters import (
+    Filter,
+    failures,
+    missing_devices,
+    missing_plugins,
+    obstacle,
+    platforms_text,
+    refused,
+)
 from swarm.plan.schedule.need import Demand, Need, demand_of
 from swarm.plan.schedule.room import Room
-from swarm.plan.schedule.words import cores, size
 from swarm.plan.volumes.homes import Stay
+from swarm.plan.wording import cores, plural, size
 
 MIB = 1 << 20
 NANO_CPUS_STEP = 10_000_000
@@ -126,7 +134,7 @@ def explain_spec(
     if node_id:
         only = view.node(node_id)
         nodes = () if only is None else (only,)
-    verdicts: list[tuple[int, int, NodeVerdict]] = []
+    verdicts: list[NodeVerdict] = []
     for order, node in enumerate(nodes):
         usage = view.usage(node.id)
         room = Room(order, node, usage)
@@ -137,33 +145,34 @@ def explain_spec(
             Obstacle(name.label, obstacle(name, demand, room, replicas), *_remedy(name, demand, spec, room, host))
             for name in failed
         )
-        cost = sum(each.cost for each in obstacles)
-        verdicts.append((cost, order, NodeVerdict(node.id, host, obstacles)))
-    verdicts.sort(key=lambda verdict: verdict[:2])
-    found = tuple(verdict for _, _, verdict in verdicts)
-    return Explanation(found, _change(verdicts[0][0] if verdicts else COST_OF_A_MACHINE, found, demand, node_id))
+        verdicts.append(NodeVerdict(node.id, host, obstacles))
+    verdicts.sort(key=_cost)
+    return Explanation(tuple(verdicts), _change(verdicts, demand, node_id))
 
 
-def _change(cost: int, verdicts: tuple[NodeVerdict, ...], demand: Demand, node_id: NodeId) -> str:
+def _cost(verdict: NodeVerdict) -> int:
+    return sum(each.cost for each in verdict.obstacles)
+
+
+def _change(verdicts: list[NodeVerdict], demand: Demand, node_id: NodeId) -> str:
     if not verdicts:
         return f"the node {node_id}, which the task was made for, is gone" if node_id else _machine(demand)
     nearest = verdicts[0]
     if nearest.fits:
         return ""
-    if cost >= COST_OF_A_MACHINE and not node_id:
+    if _cost(nearest) >= COST_OF_A_MACHINE and not node_id:
         return _machine(demand)
     remedies = " and ".join(dict.fromkeys(each.remedy for each in nearest.obstacles))
     equal = sum(1 for each in verdicts if [o.text for o in each.obstacles] == [o.text for o in nearest.obstacles])
-    others = f" (and {equal - 1} more node{'s' if equal > 2 else ''})" if equal > 1 else ""
+    others = f" (and {plural(equal - 1, 'more node')})" if equal > 1 else ""
     return f"node {nearest.hostname} {'; '.join(each.text for each in nearest.obstacles)}: {remedies}{others}"
 
 
 def _machine(demand: Demand) -> str:
     """The machine to add, in words."""
     need, wants = demand.need, []
-    platforms = [_platform(each) for each in need.platforms]
-    if platforms:
-        wants.append("platform " + " or ".join(platforms))
+    if need.platforms:
+        wants.append(f"platform {platforms_text(need)}")
     wants.append(f"a {need.runtime} executor")
     if need.nano_cpus:
         wants.append(f"{cores(need.nano_cpus)} CPU free")
@@ -177,10 +186,6 @@ def _machine(demand: Demand) -> str:
         wants.append("nftables")
     wants += [constraint.text for constraint in need.matcher.constraints]
     return f"add a node with {', '.join(wants)}"
-
-
-def _platform(platform: Platform) -> str:
-    return f"{platform.os or 'any'}/{platform.architecture or 'any'}"
 
 
 # --- remedies ------------------------------------------------------------------------------------------------------
@@ -198,7 +203,7 @@ def _remedy(name: Filter, demand: Demand, spec: ServiceSpec, room: Room, host: s
             fixes = [_constraint_remedy(each, spec, host) for each in demand.need.matcher.failing(node)]
             return " and ".join(text for text, _ in fixes), sum(cost for _, cost in fixes)
         case Filter.PLATFORM:
-            return f"add a node with platform {' or '.join(map(_platform, demand.need.platforms))}", COST_OF_A_MACHINE
+            return f"add a node with platform {platforms_text(demand.need)}", COST_OF_A_MACHINE
         case Filter.RUNTIME:
             return f"start node {host} with a {demand.need.runtime} executor", 10
         case Filter.PLUGINS:

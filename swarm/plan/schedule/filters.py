@@ -24,7 +24,7 @@ from swarm.model.versions import REFUSALS
 from swarm.plan.nodes.offers import why_without
 from swarm.plan.schedule.need import Demand, Need
 from swarm.plan.schedule.room import Room
-from swarm.plan.schedule.words import cores, nodes_in_words, size
+from swarm.plan.wording import cores, plural, size
 
 EXAMPLES_MAX = 5
 """Node ids stored with an explanation: enough to look into, few enough to keep with every waiting task."""
@@ -252,7 +252,7 @@ def blocked_in_sum(
         Blocked(
             filter=name.label,
             nodes=count,
-            text=_SUMMARIES[name].format(nodes=nodes_in_words(count), resources=_reserved(need), tasks=_kind(need)),
+            text=_SUMMARIES[name].format(nodes=plural(count, "node"), resources=_reserved(need), tasks=_kind(need)),
             examples=tuple(nsmallest(EXAMPLES_MAX, nodes.get(name, ()))),
         )
         for name, count in ordered
@@ -285,7 +285,7 @@ def obstacle(name: Filter, demand: Demand, room: Room, replicas: int) -> str:
         case Filter.CONSTRAINTS:
             return need.unreadable or "; ".join(f"needs {c.text}" for c in need.matcher.failing(node))
         case Filter.PLATFORM:
-            wanted = " or ".join(f"{p.os or 'any'}/{p.architecture or 'any'}" for p in need.platforms)
+            wanted = platforms_text(need)
             present = node.description.platform
             return f"needs platform {wanted}, is {present.os or 'unknown'}/{present.architecture or 'unknown'}"
         case Filter.RUNTIME:
@@ -316,6 +316,11 @@ def obstacle(name: Filter, demand: Demand, room: Room, replicas: int) -> str:
             return f"has {replicas} of at most {demand.max_replicas} replicas per node"
 
 
+def platforms_text(need: Need) -> str:
+    """`linux/arm64 or linux/any`."""
+    return " or ".join(f"{each.os or 'any'}/{each.architecture or 'any'}" for each in need.platforms)
+
+
 def _not_ready(node: Node) -> str:
     if node.status.state is not NodeState.READY:
         return f"is {node.status.state.name.lower()}"
@@ -328,7 +333,7 @@ def _no_networks(need: Need, node: Node) -> str:
     if need.needs_tunnels and TUNNEL_PLUGIN not in node.description.plugins:
         why = why_without(node.description, TUNNEL_PLUGIN) or "it has no WireGuard"
         return f"cannot encrypt, as a network of the service demands: {why}"
-    reached = nodes_in_words(need.number_max or 0)
+    reached = plural(need.number_max or 0, "node")
     return f"has no addresses on the service's networks, whose subnets are for {reached}"
 
 

@@ -10,7 +10,7 @@ from swarm.plan.schedule.place import Pour
 from swarm.plan.schedule.pools import Pool
 from swarm.plan.schedule.preferences import Path, path_of
 from swarm.plan.schedule.room import Room
-from swarm.plan.schedule.words import counted
+from swarm.plan.wording import counted
 
 _NO_PATH: Path = ()
 

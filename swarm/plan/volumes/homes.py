@@ -22,11 +22,11 @@ from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.states import MoveStep, NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.wording import listed
 
 Places: TypeAlias = "dict[NodeId, str]"
 """Nodes with a volume's data, and their names at that time."""
 _OF_SLOT = ".Slot"
-_NAMED_MAX = 5
 
 
 @frozen
@@ -95,13 +95,14 @@ def stay_of(
             if waits := _with_lost_data(view, stored):
                 others = frozenset([node.id for node in view.nodes()]) - waits
                 nodes = others if nodes is None else nodes & others
-                texts.append(f"volume {volume.name} has older data on {_listed([node_name(view, id) for id in waits])}")
+                where = listed(sorted(node_name(view, id) for id in waits))
+                texts.append(f"volume {volume.name} has older data on {where}")
             continue
         names.append(volume.name)
         here = frozenset(present)
         nodes = here if nodes is None else nodes & here
         moves = "" if stored is None or stored.move is None else _way(view, stored.move)
-        texts.append(f"volume {volume.name}{moves} is on {_listed((present or places).values())}")
+        texts.append(f"volume {volume.name}{moves} is on {listed(sorted((present or places).values()))}")
         if not present:
             texts[-1] += ", which left the cluster"
     return None if nodes is None else Stay(nodes, "; ".join(texts), names=tuple(names))
@@ -196,11 +197,6 @@ def has_written(task: Task) -> bool:
     if status.state is TaskState.RUNNING:
         return True
     return status.state.is_terminal and (status.running_at != NEVER or status.exit_code is not None)
-
-
-def _listed(names: Collection[str]) -> str:
-    shown = ", ".join(sorted(names)[:_NAMED_MAX])
-    return shown + (f" and {len(names) - _NAMED_MAX} more" if len(names) > _NAMED_MAX else "")
 
 
 def _uses(view: StoreView, task: Task) -> bool:

@@ -24,8 +24,8 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, MountType, NodeState, Origin, PublishMode, Role, TaskState
 from swarm.plan.schedule.explain import Explanation, explain, explain_spec
-from swarm.plan.schedule.words import cores, counted, nodes_in_words, size
 from swarm.plan.volumes.homes import Stay
+from swarm.plan.wording import cores, counted, plural, size
 from tests.plan.schedule.world import GIB, World
 
 
@@ -256,7 +256,7 @@ def test_sizes_in_words(value: int, text: str) -> None:
 
 def test_amounts_in_words() -> None:
     assert [cores(n) for n in (0, 10**9, 1_500_000_000, 1_999_999, 123_456_789)] == ["0", "1", "1.5", "0.001", "0.123"]
-    assert [nodes_in_words(n) for n in (0, 1, 2)] == ["0 nodes", "1 node", "2 nodes"]
+    assert [plural(n, "node") for n in (0, 1, 2)] == ["0 nodes", "1 node", "2 nodes"]
     assert [counted(n, "task") for n in (0, 1, 2)] == ["no task", "1 task", "2 tasks"]
 
 

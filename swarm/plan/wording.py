@@ -1,9 +1,13 @@
-"""Amounts in words, for all of the scheduler's texts."""
+"""Amounts, lists and long texts as people read them."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm.model.specs import NANO_CPUS_PER_CORE
 
+NAMED_MAX = 5
+"""Names in a list, unless its text has a limit of its own."""
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
@@ -26,11 +30,22 @@ def cores(nano_cpus: int) -> str:
     return f"{whole}.{rest:03d}".rstrip("0").rstrip(".")
 
 
-def nodes_in_words(count: int) -> str:
-    """`1 node`, `3 nodes`."""
-    return "1 node" if count == 1 else f"{count} nodes"
+def plural(count: int, noun: str) -> str:
+    """`0 nodes`, `1 node`, `3 nodes`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def counted(count: int, noun: str) -> str:
-    """`1 task`, `no task`, `3 tasks`."""
-    return f"no {noun}" if count == 0 else f"{count} {noun}" + ("" if count == 1 else "s")
+    """`no task`, `1 task`, `3 tasks`."""
+    return plural(count, noun) if count else f"no {noun}"
+
+
+def listed(names: Sequence[str], most: int = NAMED_MAX) -> str:
+    """`a, b, c and 2 more`."""
+    rest = len(names) - most
+    return ", ".join(names[:most]) + (f" and {rest} more" if rest > 0 else "")
+
+
+def cut(text: str, most: int) -> str:
+    """The text in at most so many characters, with dots in place of the rest."""
+    return text if len(text) <= most else text[: most - 3] + "..."
