@@ -93,19 +93,14 @@ class _Places:
         self.rooms[target].claim(demand.need, demand.ports)
 
 
-def moves(view: StoreView, services: Iterable[Service], *, is_named: bool = False) -> Iterator[Move]:
-    """The moves that these services need, one after the other.
+def first_moves(
+    view: StoreView, services: Iterable[Service], most: int, *, is_named: bool = False
+) -> Slices[tuple[Move, ...]]:
+    """The first moves that these services need, one after the other, at most so many. The view may change in between.
 
     `is_named` says that the operator has named them. Then tasks move, too, which would otherwise stay: those with local
     volumes, with ports of their node, and those that must never run twice.
     """
-    return filter(None, _moves(view, services, is_named=is_named))
-
-
-def first_moves(
-    view: StoreView, services: Iterable[Service], most: int, *, is_named: bool = False
-) -> Slices[tuple[Move, ...]]:
-    """The first of these moves, at most so many. The view may change in between."""
     found: list[Move] = []
     for move in _moves(view, tuple(services), is_named=is_named):
         if move is not None:
@@ -117,7 +112,7 @@ def first_moves(
 
 
 def _moves(view: StoreView, services: Iterable[Service], *, is_named: bool) -> Iterator[Move | None]:
-    """The same with None after each service, since a look at all of them takes seconds in a large cluster."""
+    """All moves, with None after each service, since examining all of them takes seconds in a large cluster."""
     nodes = {
         node.id: node
         for node in view.nodes()

@@ -13,13 +13,22 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.model import changes, copies, driver_volumes, objects, reasons, runs, specs, states
-from swarm.model.codec.plain import PlainError, dumps, encoder, from_plain, loads, set_tag, to_plain
+from swarm.model.codec import plain
+from swarm.model.codec.plain import PlainError, decoder, dumps, encoder, loads
 from swarm.model.objects import Network, Node, StoreObject, Task, TaskStatus
 from swarm.model.specs import ContainerSpec, Global, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
 from tests.examples import examples
 
 LAYOUT = Path(__file__).parent.parent / "testdata" / "stored_layout.txt"
+
+
+def to_plain(value: Any, type: Any) -> Any:
+    return encoder(type)(value)
+
+
+def from_plain(value: Any, type: Any) -> Any:
+    return decoder(type)(value)
 
 
 def anything(cls: type) -> st.SearchStrategy[Any]:
@@ -140,9 +149,9 @@ def test_a_class_without_a_tag_is_tagged_by_its_name() -> None:
     assert from_plain(None, Left | Right | None) is None and to_plain(None, Left | Right | None) is None
 
 
-def test_tags_are_unique_within_a_union() -> None:
-    set_tag(OtherLeft, "same")
-    set_tag(OtherRight, "same")
+def test_tags_are_unique_within_a_union(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(plain._TAGS, OtherLeft, "same")
+    monkeypatch.setitem(plain._TAGS, OtherRight, "same")
     with pytest.raises(TypeError, match="same tag"):
         to_plain(OtherLeft(1), OtherLeft | OtherRight)
 

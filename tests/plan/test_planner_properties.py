@@ -27,14 +27,13 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder
-from swarm.plan.progress.preview import preview
 from swarm.plan.reap import Reaper
 from swarm.plan.schedule.enforce import ConstraintEnforcer, Watched
 from swarm.plan.schedule.planner import Scheduler
 from tests.examples import examples
 from tests.plan.schedule import world as schedule_world
 from tests.plan.services.test_properties import CALM, CHANGES, MACHINES, TROUBLE, Action, Player, actions, declared
-from tests.plan.world import CountingIds, World, nothing_to_do, planners, spec
+from tests.plan.world import CountingIds, World, nothing_to_do, planners, preview, spec
 
 EXAMPLES = examples(50)
 

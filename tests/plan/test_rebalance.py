@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable, Iterator
 
 import pytest
 from attrs import evolve
@@ -10,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.model.ids import Instant
+from swarm.model.objects import Service
 from swarm.model.specs import (
     ContainerSpec,
     Dependency,
@@ -22,10 +24,15 @@ from swarm.model.specs import (
     ServiceSpec,
 )
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.rebalance import STAYED_S, begin, call_off, first_moves, is_quiet, most_an_hour, moves
+from swarm.model.store.view import StoreView
+from swarm.plan.rebalance import MOVES_MAX, STAYED_S, Move, begin, call_off, first_moves, is_quiet, most_an_hour
 from swarm.plan.schedule.planner import Scheduler
 from swarm.plan.slices import in_one_go
 from tests.plan.world import World, planners, spec
+
+
+def moves(view: StoreView, services: Iterable[Service], *, is_named: bool = False) -> Iterator[Move]:
+    return iter(in_one_go(first_moves(view, services, MOVES_MAX, is_named=is_named)))
 
 
 def begun(nodes: str, *services: ServiceSpec) -> World:
@@ -41,7 +48,7 @@ def rebalance(world: World, name: str = "", most: int = 200) -> int:
     """Carry out all moves, one after the other. Returns their number."""
     for number in range(most):
         services = [world.service(name)] if name else world.store.services()
-        move = next(moves(world.store, services, is_named=bool(name)), None)
+        move = next(iter(in_one_go(first_moves(world.store, services, 1, is_named=bool(name)))), None)
         if move is None:
             return number
         before = {service.id: len(world.running(service.spec.name)) for service in world.store.services()}

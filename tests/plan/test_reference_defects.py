@@ -25,12 +25,11 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FailureAction, NodeState, RestartCondition, TaskState, UpdateState
 from swarm.plan.nodes.departure import departure
-from swarm.plan.progress.progress import service_progress
 from swarm.plan.schedule.enforce import ConstraintEnforcer
 from swarm.plan.schedule.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner
 from tests.plan.schedule import world as schedule_world
-from tests.plan.world import CountingIds, World, nothing_to_do, planners, spec
+from tests.plan.world import CountingIds, World, nothing_to_do, planners, service_progress, spec
 
 AT_ONCE = RestartPolicy(delay_s=0)
 ROLL_BACK = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=1)

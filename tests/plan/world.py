@@ -16,7 +16,7 @@ from attrs import evolve
 from swarm.actors.control.services.writes import rollback_service, update_service
 from swarm.model.changes import Advance, Assign, Change, Create, Delete, Group, Kind, Update
 from swarm.model.events import Event
-from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, TaskId
+from swarm.model.ids import ClusterId, Ids, Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import (
@@ -39,7 +39,10 @@ from swarm.plan.base import Planner
 from swarm.plan.nodes.assignments import as_sent
 from swarm.plan.nodes.departure import departure
 from swarm.plan.order.planner import OrderPlanner
+from swarm.plan.progress.preview import PlannedStep, preview_slices
+from swarm.plan.progress.progress import progress_in_slices
 from swarm.plan.progress.rehearsal import Rehearsal
+from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.reap import Reaper
 from swarm.plan.runs.planner import RunsPlanner
 from swarm.plan.schedule.planner import Scheduler
@@ -47,6 +50,7 @@ from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.services.revise import is_job
+from swarm.plan.slices import in_one_go
 from tests.plan.invariants import Author, Signed, check
 
 NOON = Instant(1_000_000.0)
@@ -403,3 +407,11 @@ def nothing_to_do(world: World, all: Sequence[Planner[Any]] = ()) -> list[Group]
         memory, keys = planner.start(world.store)
         groups += planner.plan(world.store, list(keys), memory, world.now, CountingIds("x")).groups
     return groups
+
+
+def service_progress(store: Store, service_id: ServiceId, now: Instant) -> ServiceProgress:
+    return in_one_go(progress_in_slices(store, service_id, now))
+
+
+def preview(store: Store, new_spec: ServiceSpec, now: Instant, ids: Ids) -> list[PlannedStep]:
+    return in_one_go(preview_slices(store.dump(), store.version, new_spec, now, ids))

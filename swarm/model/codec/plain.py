@@ -41,18 +41,9 @@ _TAGS: dict[type, int | str] = {
     specs.ReplicatedJob: 3,
     specs.GlobalJob: 4,
 }
+"""What precedes a class in unions; for all others, the class's name. A tag can never change."""
 
-__all__ = ["PlainError", "decoder", "dumps", "encoder", "from_plain", "loads", "set_tag", "to_plain"]
-
-
-def to_plain(value: Any, type: Any) -> Any:
-    """`value`, declared as `type`, as lists, dicts, numbers, text and bytes."""
-    return encoder(type)(value)
-
-
-def from_plain(value: Any, type: type[T]) -> T:
-    """The object of `type` that a plain value represents. Raises PlainError if there is none."""
-    return cast("T", decoder(type)(value))
+__all__ = ["PlainError", "decoder", "dumps", "encoder", "loads"]
 
 
 def dumps(value: Any, type: Any) -> bytes:
@@ -69,13 +60,8 @@ def loads(data: bytes, type: type[T]) -> T:
     return cast("T", decoder(type)(value))
 
 
-def set_tag(cls: type, tag: int | str) -> None:
-    """Set the tag that precedes a class in unions. It can never change afterwards. The default is the class's name."""
-    _TAGS[cls] = tag
-
-
 def encoder(type: Any) -> Callable[[Any], Any]:
-    """The function that `to_plain` calls for this type. Keep it where speed matters."""
+    """The function that turns values of this type into lists, dicts, numbers, text and bytes. Keep it where speed matters."""
     found = _ENCODERS.get(type)
     if found is None:
         found = _ENCODERS[type] = _converter.get_unstructure_hook(type)
@@ -83,7 +69,7 @@ def encoder(type: Any) -> Callable[[Any], Any]:
 
 
 def decoder(type: Any) -> Callable[[Any], Any]:
-    """The function that `from_plain` calls for this type. It raises no other error than PlainError for bad input."""
+    """The function that makes objects of this type from plain values. It raises no other error than PlainError for bad input."""
     found = _DECODERS.get(type)
     if found is None:
         found = _DECODERS[type] = _guarded(type, _converter.get_structure_hook(type))

@@ -24,7 +24,6 @@ from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.store import Store
 from swarm.model.store.tables import Tables
-from swarm.model.store.view import StoreView
 from swarm.plan.order.planner import OrderPlanner
 from swarm.plan.progress.agents import Agents
 from swarm.plan.progress.rehearsal import Rehearsal
@@ -34,7 +33,7 @@ from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.services.revise import revise
-from swarm.plan.slices import Slices, in_one_go
+from swarm.plan.slices import Slices
 
 STEPS_MAX = 100
 """Most steps of a previewed rolling update. If there are more slots, the preview raises the parallelism."""
@@ -57,11 +56,6 @@ class PlannedStep:
     """The node after the change; empty when no node takes the task."""
     node_name: str
     text: str
-
-
-def preview(view: StoreView, new_spec: ServiceSpec, now: Instant, ids: Ids) -> list[PlannedStep]:
-    """What creating or updating the service would do, all at once. See `preview_slices`."""
-    return in_one_go(preview_slices(view.dump(), view.version, new_spec, now, ids))
 
 
 def preview_slices(

@@ -10,14 +10,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 from itertools import chain
+from typing import TypeAlias
 
 from swarm.model.ids import Ids, Instant, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
-from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob
+from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import HALTED, UNDER_WAY, NodeState, UpdateState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.progress.awaited import Known, may_come
+from swarm.plan.order.waits import Conditions
 from swarm.plan.progress.prospects import hopeless_text, never_ran
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.progress.serving import Count, count_slots
@@ -25,7 +26,7 @@ from swarm.plan.progress.waits import note_waits, slot_name
 from swarm.plan.services.context import PlanDraft, ServiceContext
 from swarm.plan.services.restart import end_text
 from swarm.plan.services.revise import can_return
-from swarm.plan.slices import Slices, in_one_go
+from swarm.plan.slices import Slices
 from swarm.plan.wording import plural
 
 SLICE = 500
@@ -42,6 +43,11 @@ _MODES = {
 }
 
 
+Known: TypeAlias = dict[ServiceId, bool]
+"""Whether services make progress, as far as one report has found out. Those that are being examined do not: they wait for each
+other."""
+
+
 class _NoIds(Ids):
     """Makes sure that a progress report creates no objects."""
 
@@ -49,16 +55,12 @@ class _NoIds(Ids):
         raise AssertionError("looking at progress makes no objects")
 
 
-def service_progress(view: StoreView, service_id: ServiceId, now: Instant) -> ServiceProgress:
-    """The service's progress. A removed service is reported until its last record is deleted."""
-    return in_one_go(progress_in_slices(view, service_id, now))
-
-
 def progress_in_slices(
     view: StoreView, service_id: ServiceId, now: Instant, known: Known | None = None
 ) -> Slices[ServiceProgress]:
-    """As `service_progress`, a few milliseconds at a time. `known` is what this look has found about other services.
+    """The service's progress, a few milliseconds at a time. A removed service is reported until its last record is deleted.
 
+    `known` is what this report has found about other services.
     If the service changes while its tasks are listed, it counts as neither converged nor failed yet.
     """
     known = {} if known is None else known
@@ -76,7 +78,7 @@ def progress_in_slices(
     for examined, _ in enumerate(chain(count_slots(ctx, tasks, count), note_waits(ctx, count)), 1):
         if examined % SLICE == 0:
             yield
-    if count.prospects.waiting and (yield from may_come(view, service.spec, now, progress_in_slices, known)):
+    if count.prospects.waiting and (yield from _may_come(view, service.spec, now, known)):
         count.prospects.coming += 1
     verdict = _verdict(service, count) if is_steady else ""
     is_complete = count.served == count.desired and not count.surplus and not count.stopping
@@ -100,6 +102,20 @@ def progress_in_slices(
         is_refused=bool(hopeless) and all(map(never_ran, hopeless)),
         began_at=count.began_max,
     )
+
+
+def _may_come(view: StoreView, spec: ServiceSpec, now: Instant, known: Known) -> Slices[bool]:
+    """Whether all that the service comes after is there or makes progress. A service that is as it is wanted makes none."""
+    for needed in Conditions(view, now).unmet(spec):
+        other = view.service_named(needed.service)
+        if other is None:
+            return False
+        if other.id not in known:
+            facts = yield from progress_in_slices(view, other.id, now, known)
+            known[other.id] = not (facts.converged or facts.failed or facts.hopeless)
+        if not known[other.id]:
+            return False
+    return True
 
 
 def tasks_in_slices(view: StoreView, service_id: ServiceId) -> Slices[list[Task]]:

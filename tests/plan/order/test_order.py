@@ -29,11 +29,10 @@ from swarm.model.store.view import StoreView
 from swarm.plan.order.circle import circle, circle_with, in_start_order
 from swarm.plan.order.waits import LED_S, REPORT_S
 from swarm.plan.progress import progress
-from swarm.plan.progress.progress import service_progress
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.slices import Slices
 from tests.examples import examples
-from tests.plan.world import World, nothing_to_do, spec
+from tests.plan.world import World, nothing_to_do, service_progress, spec
 
 STARTED, HEALTHY, COMPLETED = StartCondition
 ONCE = RestartPolicy(RestartCondition.NONE)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from swarm.model.ids import NodeId
 from swarm.model.specs import Global, Mode, Placement, Replicated, ReplicatedJob, UpdateConfig
 from swarm.model.states import Availability, UpdateOrder, UpdateState
-from swarm.plan.progress.preview import STEPS_MAX, PlannedStep, preview, preview_slices
-from tests.plan.world import CountingIds, World, spec
+from swarm.plan.progress.preview import STEPS_MAX, PlannedStep, preview_slices
+from tests.plan.world import CountingIds, World, preview, spec
 
 
 def running(replicas: int = 4) -> World:

@@ -19,10 +19,10 @@ from swarm.model.specs import (
 from swarm.model.states import Availability, FailureAction, NodeState, RestartCondition, TaskState
 from swarm.plan.progress import progress
 from swarm.plan.progress.drain import drain_progress
-from swarm.plan.progress.progress import progress_in_slices, service_progress
+from swarm.plan.progress.progress import progress_in_slices
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.slices import in_one_go
-from tests.plan.world import World, spec
+from tests.plan.world import World, service_progress, spec
 
 
 def facts(world: World, name: str = "web") -> ServiceProgress:

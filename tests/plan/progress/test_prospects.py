@@ -16,12 +16,11 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import FailureAction, RestartCondition, TaskState, UpdateState
-from swarm.plan.progress.progress import service_progress
 from swarm.plan.progress.prospects import ENDS_MAX
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.schedule.planner import Scheduler
 from swarm.plan.services.restart import STAYED_UP_S
-from tests.plan.world import World, planners, spec
+from tests.plan.world import World, planners, service_progress, spec
 
 DELAY_S = 5.0
 

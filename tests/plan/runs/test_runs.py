@@ -24,11 +24,10 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.progress.progress import service_progress
 from swarm.plan.runs import history
 from swarm.plan.runs.due import next_due
 from swarm.plan.runs.planner import RunsPlanner, run_by_hand
-from tests.plan.world import CountingIds, World, nothing_to_do, spec
+from tests.plan.world import CountingIds, World, nothing_to_do, service_progress, spec
 
 HOURLY = Schedule("0 * * * *")
 ONCE = RestartPolicy(RestartCondition.NONE)

@@ -20,11 +20,10 @@ from swarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from swarm.plan.progress.progress import service_progress
 from swarm.plan.services import orchestrator
 from swarm.plan.services.keys import slot_key
 from swarm.plan.services.replicated import ReplicatedPlanner
-from tests.plan.world import CountingIds, World, spec
+from tests.plan.world import CountingIds, World, service_progress, spec
 
 ON_FAILURE = RestartPolicy(RestartCondition.ON_FAILURE)
 TWICE = RestartPolicy(delay_s=1, max_attempts=2)

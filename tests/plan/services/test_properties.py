@@ -30,12 +30,11 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
 from swarm.model.store.references import missing
-from swarm.plan.progress.progress import service_progress
 from swarm.plan.schedule.enforce import ConstraintEnforcer
 from swarm.plan.schedule.planner import Scheduler
 from swarm.plan.services import jobs, orchestrator
 from tests.examples import examples
-from tests.plan.world import World, nothing_to_do, planners, spec
+from tests.plan.world import World, nothing_to_do, planners, service_progress, spec
 
 Action: TypeAlias = "tuple[str, int]"
 

@@ -31,11 +31,11 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, Role, UpdateState
 from swarm.model.versions import FILE_TEMPLATES, SECRET_DRIVERS, VERSION, group_version, message_version
-from swarm.plan.progress.preview import preview
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import GetFile
 from swarm.wire.messages.secrets import CreateFile, FileUser, UpdateFile
 from tests.actors.control.world import ME, NOW, World, web
+from tests.plan.world import preview
 
 SECRET, CONFIG = FileKind.SECRET, FileKind.CONFIG
 LATER = Instant(2000.0)
