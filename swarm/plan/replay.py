@@ -131,18 +131,13 @@ def decisions(view: StoreView, groups: Iterable[Group]) -> Iterator[Decision]:
                 case Assign(task_id=id, node_id=node_id, reason=reason) if (known := view.task(id)) is not None:
                     text = f"goes to {node_name(view, node_id)}{_because(reason)}"
                     yield Decision(("place", id), _name(view, known), node_id, text)
-                case Advance(task_id=id, desired=desired, reason=reason) if desired is not None:
+                case Advance(task_id=id, desired=desired, reason=reason) | Update(
+                    Task(id=id, desired=desired, reason=reason)
+                ):
                     known = view.task(id)
-                    if known is not None and known.desired < desired:
+                    if known is not None and desired is not None and known.desired < desired:
                         word = desired.name.lower()
                         yield Decision(("end", id), _name(view, known), word, f"shall be {word}{_because(reason)}")
-                case Update(Task() as task):
-                    known = view.task(task.id)
-                    if known is not None and known.desired < task.desired:
-                        word = task.desired.name.lower()
-                        yield Decision(
-                            ("end", task.id), _name(view, known), word, f"shall be {word}{_because(task.reason)}"
-                        )
 
 
 def _name(view: StoreView, task: Task, service: Service | None = None) -> str:

@@ -18,9 +18,9 @@ def changed_fields(before: ServiceSpec, after: ServiceSpec) -> list[str]:
     Another spelling of the same value is none.
     """
     found: list[str] = []
-    replicas = (getattr(before.mode, "replicas", None), getattr(after.mode, "replicas", None))
-    if replicas[0] != replicas[1]:
-        found.append(f"replicas {replicas[0]} to {replicas[1]}")
+    had, has = getattr(before.mode, "replicas", None), getattr(after.mode, "replicas", None)
+    if had != has:
+        found.append(f"replicas {had} to {has}")
     elif before.mode != after.mode:
         found.append("mode")
     one, other = canonical(before), canonical(after)
@@ -57,11 +57,11 @@ def changed_uses(before: TaskSpec, after: TaskSpec) -> list[str]:
         if {canonical_use(use, before.runtime) for use in old} == {canonical_use(use, after.runtime) for use in new}:
             continue
         what = f"{key[0].value} {key[1]}"
-        versions = [", ".join(dict.fromkeys(str(use.number) for use in uses)) for uses in (old, new)]
+        had, has = [", ".join(dict.fromkeys(str(use.number) for use in uses)) for uses in (old, new)]
         if not old or not new:
             found.append(f"{what} {'removed' if old else 'added'}")
         else:
-            found.append(what if versions[0] == versions[1] else f"{what} {versions[0]} to {versions[1]}")
+            found.append(what if had == has else f"{what} {had} to {has}")
     return found
 
 

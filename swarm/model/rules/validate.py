@@ -74,10 +74,6 @@ _REAL_TIME_OF_ENGINES = re.compile(r"RTM(?:IN\+(?:[1-9]|1[0-5])|AX-(?:[1-9]|1[0-
 """Engines know each of these signals by one name only, counted from the nearer end."""
 
 
-TASKS_MAX = 1_000_000
-"""More than any service has."""
-
-
 def name_problem(name: str, what: str = "service") -> str | None:
     """What is wrong with the name of a service, or of another object (`what`); None for a valid name."""
     if not name:
@@ -326,8 +322,8 @@ def schedule_problems(spec: ServiceSpec) -> Iterator[str]:
         yield f"schedule {error}"
     if why := zone_problem(schedule.time_zone):
         yield why
-    if schedule.deadline_s is not None and not schedule.deadline_s >= 0:
-        yield f"schedule deadline is {schedule.deadline_s:g} s; it cannot be negative"
+    if schedule.deadline_s is not None:
+        yield from _not_negative("schedule deadline", schedule.deadline_s)
 
 
 def zone_problem(name: str) -> str:

@@ -150,15 +150,15 @@ def _new_target(view: StoreView, group: Sequence[Volume], taken: set[NodeId]) ->
     """The node that could best run the services that use the volumes. None if no other node can keep a copy."""
     services = {service.id: service for volume in group for service in services_with(view, volume.name)}
     demands = [(id, demand_of(service.spec, view.networks)) for id, service in services.items()]
-    able: list[tuple[int, int, int, NodeId]] = []
+    ranks: dict[NodeId, tuple[int, int]] = {}
     for order, node in enumerate(view.nodes()):
         if node.id in taken or not can_keep(node) or node.spec.availability is Availability.DRAIN:
             continue
         usage = view.usage(node.id)
         room = Room(order, node, usage)
         failed = sum(len(failures(demand, room, usage.active_by_service.get(id, 0))) for id, demand in demands)
-        able.append((failed, usage.active_tasks, order, node.id))
-    return min(able)[3] if able else NO_NODE
+        ranks[node.id] = failed, usage.active_tasks
+    return min(ranks, key=ranks.__getitem__, default=NO_NODE)
 
 
 def _with_round(group: Iterable[Volume], round: CopyRound | None) -> Group:

@@ -120,7 +120,7 @@ def day_of(now: Instant) -> str:
 def returned(view: StoreView, volume: Volume) -> Iterable[tuple[Node, LostData]]:
     """The nodes that have come back, and what each has to set aside."""
     for one in volume.copies.lost:
-        node = None if one.is_set_aside else node_of(view, Home(one.node_id, one.hostname))
+        node = None if one.is_set_aside else node_of(view, one)
         if node is not None and node.status.state is NodeState.READY:
             yield node, one
 
@@ -149,7 +149,7 @@ def started_from_copy(view: StoreView, volume: Volume, target: Node, now: Instan
 
 def is_of(view: StoreView, lost: LostData, id: NodeId) -> bool:
     """Whether this node has the data. It may have joined again under its name."""
-    node = node_of(view, Home(lost.node_id, lost.hostname))
+    node = node_of(view, lost)
     return id in (lost.node_id, None if node is None else node.id)
 
 

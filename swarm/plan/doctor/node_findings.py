@@ -47,6 +47,10 @@ class Examined:
     needs_engine: bool = True
     """False in a cluster where no service runs containers."""
 
+    def finding(self, check: Check, text: str, remedy: str, *, is_suggestion: bool = False) -> Finding:
+        """A problem of this node, whose remedy is typed there."""
+        return Finding(check, text, remedy, self.name, on=self.name, is_suggestion=is_suggestion)
+
     @property
     def has_mesh(self) -> bool:
         """Whether published ports lead from it to other nodes through the kernel."""
@@ -120,7 +124,7 @@ def _node_findings(one: Examined, norm: Norm) -> Iterator[Finding]:
         text = (
             "no watchdog restarts it when it hangs, and a task that must never run twice could go on there afterwards"
         )
-        yield Finding(Check.WATCHDOG, text, WATCHDOG, one.name, on=one.name, is_suggestion=True)
+        yield one.finding(Check.WATCHDOG, text, WATCHDOG, is_suggestion=True)
     if not any(finding.check == Check.PROGRAM and not finding.is_suggestion for finding in found):
         yield from _lacks(one)
 
@@ -130,19 +134,19 @@ def _lacks(one: Examined) -> Iterator[Finding]:
     for what, why in lacking(one.node.description) if one.node.number else ():
         text = f"it takes no tasks with {what}: {why}"
         remedy = "nft --version; uname -r; swarm status"
-        yield Finding(Check.OFFER, text, remedy, one.name, on=one.name, is_suggestion=why in CHOSEN)
+        yield one.finding(Check.OFFER, text, remedy, is_suggestion=why in CHOSEN)
 
 
 def _unexamined(one: Examined, why: NoAnswer, *, is_locked: bool) -> Finding:
     if why.is_old:
         text = "its version of swarm is too old to be examined: install that of the managers, then restart it"
-        return Finding(Check.VERSION, text, why.remedy, one.name, on=one.name)
+        return one.finding(Check.VERSION, text, why.remedy)
     if one.waits_for_key:
-        return Finding(Check.STATE, f"it is {LOCKED}", UNLOCK, one.name, on=one.name)
+        return one.finding(Check.STATE, f"it is {LOCKED}", UNLOCK)
     remedy = why.remedy or f"swarm status || {START}"
     if one.node.status.state.is_away and is_locked:
         remedy = f"{START}; swarm unlock"
-    return Finding(Check.STATE, why.text, remedy, one.name, on=one.name)
+    return one.finding(Check.STATE, why.text, remedy)
 
 
 def _stored(one: Examined) -> Iterator[Finding]:
@@ -157,31 +161,29 @@ def _stored(one: Examined) -> Iterator[Finding]:
         is_unused = kind == "docker" and not one.needs_engine
         if is_unused:
             text = "docker does not answer, so no containers can run here; no service has any"
-        yield Finding(Check.RUNTIME, text, remedy, one.name, on=one.name, is_suggestion=is_unused)
+        yield one.finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused)
     for port, why in described.refused_ports:
         number = port.partition("/")[0]
         remedy = f"ss -lntup {typed(f'sport = :{number}')}"
-        yield Finding(
-            Check.PUBLISHED_PORT, f"it cannot serve the published port {port}: {why}", remedy, one.name, one.name
-        )
+        yield one.finding(Check.PUBLISHED_PORT, f"it cannot serve the published port {port}: {why}", remedy)
     if SLOW_TUNNEL_PLUGIN in described.plugins and one.node.number:
         text = "it encrypts packets with wireguard-go, which is slow: its kernel lacks WireGuard, which Linux has since 5.6"
         remedy = f"modprobe wireguard && {RESTART}"
-        yield Finding(Check.PROGRAM, text, remedy, one.name, on=one.name, is_suggestion=True)
+        yield one.finding(Check.PROGRAM, text, remedy, is_suggestion=True)
 
 
 def _reported(one: Examined, answer: Answer, release: str) -> Iterator[Finding]:
     """What the node says about itself."""
     facts = answer.facts
     if facts.state != READY:
-        yield Finding(Check.STATE, facts.state, "swarm status", one.name, on=one.name)
+        yield one.finding(Check.STATE, facts.state, "swarm status")
     known = tuple(map(silence_note, one.node.description.silent))
     for note in facts.notes:
         if not note.startswith(known):
-            yield Finding(Check.NOTE, note, "swarm status", one.name, on=one.name)
+            yield one.finding(Check.NOTE, note, "swarm status")
     if facts.release != release:
         text = f"it runs swarm {facts.release}, the leader {release}: install the newer one, then restart it"
-        yield Finding(Check.VERSION, text, f"swarm --version; {RESTART}", one.name, on=one.name)
+        yield one.finding(Check.VERSION, text, f"swarm --version; {RESTART}")
 
 
 def _clock(one: Examined, answer: Answer, norm: Norm) -> Iterator[Finding]:
@@ -194,13 +196,13 @@ def _clock(one: Examined, answer: Answer, norm: Norm) -> Iterator[Finding]:
         text = f"its clock is {abs(ahead_s):,.1f} s {way} the others (within {error_s:.2g} s)"
         if ahead_s < -BACKDATE_S or at + ahead_s > validity.not_after:
             text += ", so it refuses valid certificates"
-        yield Finding(Check.CLOCK, text, "timedatectl set-ntp true", one.name, on=one.name)
+        yield one.finding(Check.CLOCK, text, "timedatectl set-ntp true")
     if at >= validity.not_after:
         text = "its certificate has expired, so it cannot connect to other nodes"
-        yield Finding(Check.CERTIFICATE, text, RESTART, one.name, on=one.name)
+        yield one.finding(Check.CERTIFICATE, text, RESTART)
         return
     last = renew_at(validity, 1.0)
     if at > last + min(RENEWAL_S, (validity.not_after - last) / 2):
         left = f"{(validity.not_after - at) / 3600:,.1f} hours"
         text = f"its certificate expires in {left} and should have been renewed by now"
-        yield Finding(Check.CERTIFICATE, text, RESTART, one.name, on=one.name)
+        yield one.finding(Check.CERTIFICATE, text, RESTART)

@@ -163,7 +163,7 @@ def refusal_findings(
             if "iptables" in why:  # the engine's own rules are gone, or another kind of iptables was chosen
                 remedy = "systemctl restart docker"
             text = f"it cannot start tasks of {names}: {shortened(why)}"
-            yield Finding(Check.RUNTIME, text, remedy, one.name, on=one.name)
+            yield one.finding(Check.RUNTIME, text, remedy)
 
 
 def _door_findings(

@@ -30,12 +30,12 @@ def given(view: StoreView, group: str) -> list[DriverVolume]:
     given = dict[str, DriverVolume]()
     for owner, node in _waiting(view, group).items():
         places = [one for one in view.nodes() if node in ("", one.id)]
-        found: list[tuple[int, bool, str]] = []
+        ranks: dict[str, tuple[int, bool]] = {}
         for id, volume in able.items():
             if (not kept[id] or volume.spec.sharing in SHARED) and any(is_reached(volume, one) for one in places):
-                found.append((len(kept[id]), bool(volume.owners), id))  # first those without another service's data
-        if found:
-            _, _, id = min(found, key=lambda one: one[:2])
+                ranks[id] = len(kept[id]), bool(volume.owners)  # first those without another service's data
+        if ranks:
+            id = min(ranks, key=ranks.__getitem__)
             kept[id].append(owner)
             given[id] = evolve(able[id], owners=tuple(kept[id]))
     return list(given.values())

@@ -11,7 +11,7 @@ from swarm.model.image import with_tag
 from swarm.model.objects import Node
 from swarm.model.specs import HeldImage
 from swarm.model.store.view import StoreView
-from swarm.plan.images.needs import Need, needs_of
+from swarm.plan.images.needs import Need, copies_of, needs_of
 
 
 @frozen
@@ -33,13 +33,11 @@ class ClusterImage:
 
 def images_of(view: StoreView) -> list[ClusterImage]:
     """All images that a node can give to others, by name and digest."""
-    nodes: dict[str, list[Node]] = defaultdict(list)
     images: dict[str, HeldImage] = {}
     for node in view.nodes():
         for image in node.description.images:
-            nodes[image.digest].append(node)
             images.setdefault(image.digest, image)
-    needs = needs_of(view)
+    needs, nodes = needs_of(view), copies_of(view)
     found = [
         ClusterImage(image, tuple(nodes[digest]), tuple(needs.get(digest, ()))) for digest, image in images.items()
     ]

@@ -91,10 +91,11 @@ def content_of_port(
 
     `here` are the other nodes of its machine, whose tasks it reaches without the mesh.
     """
-    key = f"{port[0].value} . {port[1]}"
+    protocol, number = port
+    key = f"{protocol.value} . {number}"
     own = own_ports(me, port, backends, here)
     others = [
-        f"{mesh_address(backend.node, me)} . {port[1]}"
+        f"{mesh_address(backend.node, me)} . {number}"
         for backend in backends
         if backend.node != me and backend.node not in here and has_mesh_address(backend.node) and has_mesh_address(me)
     ]

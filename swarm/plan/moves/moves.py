@@ -167,12 +167,12 @@ class Targets:
         if service is None:
             return None
         demand, coming = demand_of(service.spec, self._view.networks), Counter(self._coming.values())
-        able: list[tuple[int, int, NodeId]] = []
+        active: dict[NodeId, int] = {}
         for id, room in self._rooms.items():
             replicas = self._view.usage(id).active_by_service.get(service.id, 0) + coming[id, service.id]
             if id != task.node_id and not failures(demand, room, replicas):
-                able.append((room.active, room.index, id))
-        return min(able)[2] if able else None
+                active[id] = room.active
+        return min(active, key=active.__getitem__, default=None)
 
 
 def moves_from(view: StoreView, nodes: Iterable[Node], aside: Collection[str] = ()) -> list[tuple[Volume, NodeId]]:

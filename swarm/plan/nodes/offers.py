@@ -35,8 +35,8 @@ def completed(now: NodeDescription, before: NodeDescription) -> NodeDescription:
     said = {name for _, name in now.plugins} | {name for name, _ in now.lacks}
     return evolve(
         now,
-        plugins=tuple(sorted({*now.plugins, *(each for each in before.plugins if each[1] not in said)})),
-        lacks=tuple(sorted({*now.lacks, *(each for each in before.lacks if each[0] not in said)})),
+        plugins=tuple(sorted({*now.plugins, *((kind, name) for kind, name in before.plugins if name not in said)})),
+        lacks=tuple(sorted({*now.lacks, *((name, why) for name, why in before.lacks if name not in said)})),
     )
 
 

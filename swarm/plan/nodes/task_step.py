@@ -40,6 +40,18 @@ class TaskStep:
 
 
 NOTHING = TaskStep(TaskOperation.NOTHING)
+_UNDER_WAY = {
+    TaskState.PREPARING: TaskStep(TaskOperation.PREPARE, TaskState.READY),
+    TaskState.STARTING: TaskStep(TaskOperation.START, TaskState.RUNNING),
+    TaskState.RUNNING: TaskStep(TaskOperation.WAIT, TaskState.COMPLETE),
+}
+"""The operation that belongs to a state. It goes on even if the task is to get no further."""
+_ONWARD = {
+    **dict.fromkeys((TaskState.NEW, TaskState.PENDING, TaskState.ASSIGNED), TaskState.ACCEPTED),
+    TaskState.ACCEPTED: TaskState.PREPARING,
+    TaskState.READY: TaskState.STARTING,
+}
+"""The state that follows without an operation, if the task is to get further."""
 _MESSAGES = {
     TaskState.ACCEPTED: "accepted",
     TaskState.PREPARING: "preparing",
@@ -57,22 +69,10 @@ def next_step(state: TaskState, desired: TaskState) -> TaskStep:
         if state >= TaskState.COMPLETE:
             return NOTHING
         return TaskStep(TaskOperation.SHUTDOWN, TaskState.SHUTDOWN)
-    if state > desired:
-        return NOTHING
-    if state is TaskState.PREPARING:
-        return TaskStep(TaskOperation.PREPARE, TaskState.READY)
-    if state is TaskState.STARTING:
-        return TaskStep(TaskOperation.START, TaskState.RUNNING)
-    if state is TaskState.RUNNING:
-        return TaskStep(TaskOperation.WAIT, TaskState.COMPLETE)
-    if state >= desired:
-        return NOTHING
-    if state in (TaskState.NEW, TaskState.PENDING, TaskState.ASSIGNED):
-        return TaskStep(TaskOperation.MOVE, TaskState.ACCEPTED)
-    if state is TaskState.ACCEPTED:
-        return TaskStep(TaskOperation.MOVE, TaskState.PREPARING)
-    if state is TaskState.READY:
-        return TaskStep(TaskOperation.MOVE, TaskState.STARTING)
+    if state <= desired and state in _UNDER_WAY:
+        return _UNDER_WAY[state]
+    if state < desired and state in _ONWARD:
+        return TaskStep(TaskOperation.MOVE, _ONWARD[state])
     return NOTHING
 
 

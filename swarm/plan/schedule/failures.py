@@ -43,9 +43,12 @@ class Failures:
     def expire(self, now: Instant) -> Iterable[NodeId]:
         """Drop failures older than `RECENT_S`. Returns the nodes that may no longer be faulty for a group."""
         cured: list[NodeId] = []
-        while self._order and self._order[0][0] <= now - RECENT_S:
-            before = len(self.by_group[self._order[0][1]][self._order[0][2]])
-            node_id = self._forget_oldest()
+        while self._order:
+            at, group, node_id, _ = self._order[0]
+            if at > now - RECENT_S:
+                break
+            before = len(self.by_group[group][node_id])
+            self._forget_oldest()
             if before >= FAULTY_FROM:
                 cured.append(node_id)
         return cured
@@ -57,7 +60,7 @@ class Failures:
             return {}
         return {node_id: len(tasks) for node_id, tasks in by_node.items() if len(tasks) >= FAULTY_FROM}
 
-    def _forget_oldest(self) -> NodeId:
+    def _forget_oldest(self) -> None:
         _, group, node_id, task_id = heappop(self._order)
         by_node = self.by_group[group]
         del by_node[node_id][task_id]
@@ -65,4 +68,3 @@ class Failures:
             del by_node[node_id]
         if not by_node:
             del self.by_group[group]
-        return node_id

@@ -15,6 +15,7 @@ from typing import TypeAlias
 
 from attrs import evolve, frozen
 
+from swarm.model.copies import LostData
 from swarm.model.ids import Instant, NodeId, ServiceId, Slot
 from swarm.model.mounts import volume_names
 from swarm.model.objects import NEVER, Home, Move, Node, Service, Task, Volume
@@ -127,8 +128,8 @@ def places_of(view: StoreView, volume: LocalVolume) -> Places:
 def _with_lost_data(view: StoreView, volume: Volume | None) -> frozenset[NodeId]:
     """Nodes that came back with data of before a copy took their place, and have yet to set them aside."""
     lost = () if volume is None else volume.copies.lost
-    homes = [Home(one.node_id, one.hostname) for one in lost if not one.is_set_aside]
-    return frozenset([node.id for home in homes if (node := node_of(view, home)) is not None])
+    nodes = [node_of(view, one) for one in lost if not one.is_set_aside]
+    return frozenset([node.id for node in nodes if node is not None])
 
 
 def _way(view: StoreView, move: Move) -> str:
@@ -136,7 +137,7 @@ def _way(view: StoreView, move: Move) -> str:
     return f", which moves to {node_name(view, move.target)}{trouble},"
 
 
-def node_of(view: StoreView, home: Home) -> Node | None:
+def node_of(view: StoreView, home: Home | LostData) -> Node | None:
     """The node that has a volume now. A machine that has joined again, as after `swarm restore`, is known by its name: its
     engine still has the volumes, or nobody does."""
     node = view.node(home.node_id)
