@@ -20,7 +20,7 @@ from swarm.executors.docker.connection.calls import ANSWER_S, EngineCalls, Hijac
 from swarm.executors.programs import Lending, Output, Program
 from swarm.ports.clock import monotonic_seconds
 from swarm.ports.system import processes
-from swarm.ports.system.sessions import end_session, signal_session
+from swarm.ports.system.sessions import end_session
 from swarm.runtime.scope import to_the_end
 
 FRAME_BYTES = 8
@@ -177,7 +177,7 @@ class ContainerProgram:
         number, leader = processes.signal_number(name), await self._process()
         try:
             if leader is not None:
-                signal_session(leader, number)
+                processes.signal_group(leader, number)
         except PermissionError:
             await self._kill_inside(number)
 

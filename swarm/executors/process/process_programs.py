@@ -18,7 +18,7 @@ from swarm.executors.programs import Copy, FileStat, Lending, Output, Program
 from swarm.model.specs import ProcessSpec
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
-from swarm.ports.system.sessions import Session, open_session, signal_session
+from swarm.ports.system.sessions import Session, open_session
 
 TERMINAL_KIND = "TERM=xterm"
 """Docker's, too."""
@@ -61,7 +61,7 @@ class ProgramBeside:
         self._session.resize(rows, columns)
 
     async def signal(self, name: str) -> None:
-        signal_session(self._session.leader, processes.signal_number(name))
+        processes.signal_group(self._session.leader, processes.signal_number(name))
 
     async def aclose(self) -> None:
         await self._session.aclose()

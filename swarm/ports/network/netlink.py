@@ -12,6 +12,8 @@ from collections.abc import Iterator, Sequence
 
 from attrs import field, frozen
 
+from swarm.ports.network.sockets import closed_on_error
+
 NETFILTER = 12
 """The protocol of the socket."""
 CONNTRACK, TABLES = 1, 10
@@ -103,13 +105,9 @@ def messages(data: bytes) -> Iterator[NetlinkMessage]:
 def open_socket(groups: int = 0) -> socket.socket:
     """A socket to netfilter in this process's network namespace. `groups` is a bit mask of the notifications that it
     receives."""
-    link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETFILTER)
-    try:
+    with closed_on_error(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETFILTER)) as link:
         link.bind((0, groups))
         link.settimeout(ANSWER_S_MAX)
-    except OSError:
-        link.close()
-        raise
     return link
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TypeAlias
 from urllib.parse import urlsplit
 
@@ -20,6 +21,16 @@ NOT_PERMITTED = "permission denied"
 def open_datagram_socket(family: int, protocol: int) -> socket.socket:
     """A socket in this process's network namespace."""
     return socket.socket(family, socket.SOCK_DGRAM, protocol)
+
+
+@contextmanager
+def closed_on_error(made: socket.socket) -> Iterator[socket.socket]:
+    """For setting up a new socket: it stays open after the block, unless that raises `OSError`."""
+    try:
+        yield made
+    except OSError:
+        made.close()
+        raise
 
 
 def listening_process(address: str) -> int:

@@ -12,6 +12,7 @@ import socket
 
 from swarm.ports.network import netlink
 from swarm.ports.network.netlink import TABLES, NetlinkMessage, nested, number, text
+from swarm.ports.network.sockets import closed_on_error
 
 TABLE = "swarm-hold"
 """The table's name, as `nft list ruleset` shows it."""
@@ -38,13 +39,9 @@ class FlowGuard:
         refuses."""
         if self._owner is not None:
             return
-        link = netlink.open_socket()
-        try:
+        with closed_on_error(netlink.open_socket()) as link:  # closing also deletes what was created so far
             for family in (socket.AF_INET, socket.AF_INET6):
                 netlink.change_rules(link, family, _requests())
-        except OSError:
-            link.close()  # this also deletes what was created so far
-            raise
         self._owner = link
 
     def close(self) -> None:

@@ -26,6 +26,8 @@ from typing import TypeAlias
 
 import trio
 
+from swarm.ports.network.sockets import closed_on_error
+
 Address: TypeAlias = tuple[str, int]
 
 DESCRIPTOR = 3
@@ -90,14 +92,11 @@ class Relay:
         return scope, bound
 
     def _datagrams(self, port: int) -> socket.socket:
-        bound = socket.socket(socket.AF_INET6 if self._has_ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
-        try:
+        family = socket.AF_INET6 if self._has_ipv6 else socket.AF_INET
+        with closed_on_error(socket.socket(family, socket.SOCK_DGRAM)) as bound:
             if self._has_ipv6:
                 bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, self._is_ipv6_only)
             bound.bind(("", port))
-        except OSError:
-            bound.close()
-            raise
         return bound
 
     # --- connections -------------------------------------------------------------------------------------------------
@@ -151,11 +150,8 @@ class Sender:
         self.scope = trio.CancelScope(deadline=trio.current_time() + IDLE_S)
         self._socket = socket.socket(socket.AF_INET6 if ":" in target[0] else socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.setblocking(False)
-        try:
+        with closed_on_error(self._socket):
             self._socket.connect(target)
-        except OSError:
-            self._socket.close()
-            raise
 
     def send(self, data: bytes) -> None:
         """Forward a datagram. One that cannot be sent now is lost, as anywhere in a network."""

@@ -87,5 +87,5 @@ class RelayPlane:
                 return  # the mesh has ended in the meantime
             before = self._refused
             self._refused = await self._relay.lead(relayed(self._place.me, self._place.hosts, self._content))
-        for place in sorted(self._refused.keys() - before.keys()):
-            log.warning("this node does not answer at port %d/%s: %s", place[1], place[0], self._refused[place])
+        for protocol, port in sorted(self._refused.keys() - before.keys()):
+            log.warning("this node does not answer at port %d/%s: %s", port, protocol, self._refused[protocol, port])

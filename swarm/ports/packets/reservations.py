@@ -19,6 +19,7 @@ from ipaddress import ip_address
 from typing import TypeAlias
 
 from swarm.ports.network.machine_net import interface_address
+from swarm.ports.network.sockets import closed_on_error
 from swarm.ports.network.tools import LinkError, understood
 from swarm.ports.storage import disk
 
@@ -51,16 +52,17 @@ class Reservations:
         return {place: why for place, why in refused.items() if why}
 
     def _take(self, place: Place) -> str:
-        if place[1] == DNS_PORT:
+        protocol, port = place
+        if port == DNS_PORT:
             try:
-                with understood(f"the kernel's list of {place[0]} sockets"):
-                    return os.strerror(errno.EADDRINUSE) if _has_name_server(place[0]) else ""
+                with understood(f"the kernel's list of {protocol} sockets"):
+                    return os.strerror(errno.EADDRINUSE) if _has_name_server(protocol) else ""
             except LinkError as error:
                 return str(error)
         try:
             self._held[place] = _bound(place, is_loose=False)
         except OSError as error:
-            if place[0] != "tcp" or error.errno != errno.EADDRINUSE:
+            if protocol != "tcp" or error.errno != errno.EADDRINUSE:
                 return str(error.strerror)
         else:
             return ""
@@ -76,14 +78,10 @@ def _bound(place: Place, is_loose: bool) -> socket.socket:
     """A socket that is bound to all IPv4 addresses. Programs that want the port for both IPv4 and IPv6 are refused
     too."""
     protocol, port = place
-    bound = socket.socket(socket.AF_INET, _KINDS[protocol])
-    try:
+    with closed_on_error(socket.socket(socket.AF_INET, _KINDS[protocol])) as bound:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_loose)
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)  # arriving datagrams are never read
         bound.bind(("0.0.0.0", port))
-    except OSError:
-        bound.close()
-        raise
     return bound
 
 

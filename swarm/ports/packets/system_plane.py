@@ -223,7 +223,7 @@ class SystemDataPlane:
         """Forward clients that use IPv6 to this node's own IPv4 ports, since tasks only have IPv4. A program that has
         the port for IPv6 keeps it."""
         places = self._reserved if has_ipv6() else frozenset[Place]()
-        await self._relay.lead({place: [f"127.0.0.1:{place[1]}"] for place in places})
+        await self._relay.lead({(protocol, port): [f"127.0.0.1:{port}"] for protocol, port in places})
 
     def _take(self) -> None:
         if self._lock is None:

@@ -166,12 +166,12 @@ class WireGuard:
         if self._by_kernel is None:
             probe = TUNNEL_DEVICES[0] + "-try"
             try:
-                await self._ip("link", "add", probe, "type", "wireguard")
+                await self._run("ip", "link", "add", probe, "type", "wireguard")
             except LinkError:
                 self._by_kernel = False
             else:
                 self._by_kernel = True
-                await self._ip("link", "delete", probe)
+                await self._run("ip", "link", "delete", probe)
         return self._by_kernel
 
     async def is_slow(self) -> bool:
@@ -195,7 +195,7 @@ class WireGuard:
         if device in devices:
             await self.close(device)
         if await self._has_kernel():
-            await self._ip("link", "add", device, "type", "wireguard")
+            await self._run("ip", "link", "add", device, "type", "wireguard")
         else:
             await self._start_program(device)
         set_key = ("private-key", "/dev/stdin", "listen-port", str(port_of(key.generation)))
@@ -310,7 +310,7 @@ class WireGuard:
 
     async def close(self, device: str) -> None:
         """Remove a device. Its program ends with it."""
-        await self._ip("link", "delete", device)
+        await self._run("ip", "link", "delete", device)
 
     async def end(self) -> None:
         """Remove the rules and all routes."""
@@ -319,9 +319,6 @@ class WireGuard:
             await self._firewalls.admit({}, re.escape(_ADMITTED.packets))
         for family in ("-4", "-6"):
             await self._run("ip", family, "route", "flush", "proto", str(_ROUTES), may_fail=True)
-
-    async def _ip(self, *arguments: str) -> None:
-        await self._run("ip", *arguments)
 
     async def _run(self, tool: str, *arguments: str, stdin: str = "", may_fail: bool = False) -> bytes:
         return await run_tool(tool, *arguments, stdin=stdin, may_fail=may_fail, inside=self._inside)

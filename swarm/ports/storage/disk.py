@@ -12,7 +12,7 @@ import errno
 import fcntl
 import os
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 
 from attrs import frozen
@@ -33,13 +33,20 @@ class FileFacts:
     modified_at: Instant
 
 
+@contextlib.contextmanager
+def opened(path: str, flags: int) -> Iterator[int]:
+    """A descriptor that is closed after the block. A file that this creates is readable only by its owner."""
+    descriptor = os.open(path, flags, 0o600)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
 def sync_directory(path: str) -> None:
     """Make the names of the files in a directory durable."""
-    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
+    with opened(path, os.O_RDONLY | os.O_DIRECTORY) as directory:
         os.fsync(directory)
-    finally:
-        os.close(directory)
 
 
 def sync_name(path: str) -> None:
@@ -64,31 +71,22 @@ def boot_id() -> str:
 
 def read_at(path: str, offset: int, size: int) -> bytes:
     """Up to `size` bytes from `offset`; fewer at the end of the file."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
+    with opened(path, os.O_RDONLY) as descriptor:
         return os.pread(descriptor, size, offset)
-    finally:
-        os.close(descriptor)
 
 
 def read_after_hole(path: str, offset: int, size: int) -> tuple[int, bytes]:
     """Like `read_at`, and the offset at which the file's content begins. Data read before that offset may have been
     cleared in the meantime."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
+    with opened(path, os.O_RDONLY) as descriptor:
         data = os.pread(descriptor, size, offset)
         return _first_data(descriptor), data
-    finally:
-        os.close(descriptor)
 
 
 def first_data(path: str) -> int:
     """The offset at which a file's content begins, after the hole at its start if there is one."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
+    with opened(path, os.O_RDONLY) as descriptor:
         return _first_data(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _first_data(descriptor: int) -> int:
@@ -102,11 +100,16 @@ def _first_data(descriptor: int) -> int:
 
 def write_bytes(path: str, data: bytes) -> None:
     """Write to a file in one system call (usually in /proc or /sys). Creates it if it is missing."""
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    try:
+    with opened(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) as descriptor:
         os.write(descriptor, data)
-    finally:
-        os.close(descriptor)
+
+
+def write_new(path: str, data: bytes, mode: int) -> None:
+    """Create a file that must not exist yet. Its content is durable on return, its name is not."""
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
 
 
 def replace_bytes(path: str, data: bytes) -> None:
@@ -245,13 +248,10 @@ def truncate(path: str, size: int) -> None:
 
 def punch_hole(path: str, offset: int, size: int) -> bool:
     """Free the disk space of a range while the file keeps its size. False if the file system cannot do that."""
-    descriptor = os.open(path, os.O_RDWR)
-    try:
+    with opened(path, os.O_RDWR) as descriptor:
         if _fallocate()(descriptor, _PUNCH_KEEPING_SIZE, offset, size) == 0:
             return True
         code = ctypes.get_errno()
-    finally:
-        os.close(descriptor)
     if code in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
         return False
     raise OSError(code, os.strerror(code), path)

@@ -15,7 +15,7 @@ import shutil
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol
 
-from swarm.ports.storage.disk import sync_directory, sync_name
+from swarm.ports.storage.disk import sync_directory, sync_name, write_new
 from swarm.ports.storage.paths import state_dir_flag
 from swarm.runtime.errors import ErrorCode, SwarmError
 
@@ -93,13 +93,8 @@ class DiskFiles:
         temporary = path.with_name(path.name + TEMPORARY_SUFFIX)
         try:
             self._ensure_directory(path.parent)
-            with contextlib.suppress(FileNotFoundError):
-                temporary.unlink()
-            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
+            temporary.unlink(missing_ok=True)
+            write_new(str(temporary), data, mode)
             temporary.rename(path)
             sync_directory(str(path.parent))
         except OSError as error:

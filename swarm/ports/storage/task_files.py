@@ -26,6 +26,7 @@ import trio
 
 from swarm.model.ids import NodeId, TaskId
 from swarm.ports import threads
+from swarm.ports.storage.disk import write_new
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
@@ -243,8 +244,4 @@ def _write_file(root: Path, place: str, data: bytes) -> None:
     path = root / place
     for parent in reversed(path.relative_to(root).parents):
         (root / parent).mkdir(mode=DIRECTORY_MODE, exist_ok=True)
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
+    write_new(str(path), data, FILE_MODE)

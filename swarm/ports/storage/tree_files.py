@@ -15,6 +15,8 @@ from typing import IO
 
 from attrs import frozen
 
+from swarm.ports.storage import disk
+
 _FICLONE = 0x40049409
 """ioctl_ficlone(2); Python has no name for it."""
 _PIECE_BYTES = 64 << 10
@@ -113,11 +115,8 @@ def free_name(path: Path) -> Path:
 
 def sync(path: Path) -> None:
     """Have a file or directory reach the disk."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
+    with disk.opened(str(path), os.O_RDONLY) as descriptor:
         os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def link_tree(source: Path, target: Path) -> None:

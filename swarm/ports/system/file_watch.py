@@ -5,11 +5,12 @@ Consecutive writes to one file are reported once. A change from one file to anot
 
 from __future__ import annotations
 
-import ctypes
 import os
 import struct
 
 import trio
+
+from swarm.ports.system.newer_calls import checked, library
 
 _MODIFIED = 0x2
 _NONBLOCKING_CLOSED_AT_EXEC = 0o2004000
@@ -23,8 +24,8 @@ class FileWatch:
 
     def __init__(self) -> None:
         """Raises `OSError` when the system's limit is reached."""
-        self._system = ctypes.CDLL(None, use_errno=True)
-        self._descriptor = self._checked(self._system.inotify_init1(_NONBLOCKING_CLOSED_AT_EXEC))
+        self._system = library()
+        self._descriptor = checked(self._system.inotify_init1(_NONBLOCKING_CLOSED_AT_EXEC))
 
     def close(self) -> None:
         """Stop watching."""
@@ -33,7 +34,7 @@ class FileWatch:
     def add(self, path: str) -> int:
         """Watch a file. Returns the number that `written` uses for it. `OSError` when the limit of watched files is
         reached."""
-        return self._checked(self._system.inotify_add_watch(self._descriptor, os.fsencode(path), _MODIFIED))
+        return checked(self._system.inotify_add_watch(self._descriptor, os.fsencode(path), _MODIFIED))
 
     def remove(self, number: int) -> None:
         """Stop watching the file. For one that was deleted, the kernel has stopped already."""
@@ -58,10 +59,3 @@ class FileWatch:
     async def wait(self) -> None:
         """Wait until a file was written."""
         await trio.lowlevel.wait_readable(self._descriptor)
-
-    @staticmethod
-    def _checked(result: int) -> int:
-        if result < 0:
-            code = ctypes.get_errno()
-            raise OSError(code, os.strerror(code))
-        return result

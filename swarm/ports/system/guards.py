@@ -146,11 +146,9 @@ def end_others(task_id: str, kept: int) -> None:
 
 
 def _guards_of(task_id: str) -> Iterator[int]:
+    names = [NAME.encode(), task_id.encode()]
     for found in processes.all_processes():
-        if found.id.pid == found.group and processes.command_line(found.id.pid).split(b"\0")[3:5] == [
-            NAME.encode(),
-            task_id.encode(),
-        ]:
+        if found.id.pid == found.group and processes.command_line(found.id.pid).split(b"\0")[3:5] == names:
             yield found.id.pid
 
 

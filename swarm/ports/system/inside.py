@@ -14,6 +14,7 @@ from contextlib import contextmanager
 import trio
 
 from swarm.ports.network.dns_net import PORT
+from swarm.ports.storage.disk import opened
 from swarm.ports.system.newer_calls import enter_network
 
 ANSWER_S = 3.0
@@ -59,19 +60,13 @@ async def why_not_found(process: int, resolver: str, name: str, number: int) -> 
 @contextmanager
 def _network_of(process: int) -> Iterator[None]:
     """Sockets that are made in this block belong to the network of the process. Nothing in it may wait."""
-    own = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-    try:
-        other = os.open(f"/proc/{process}/ns/net", os.O_RDONLY)
-        try:
+    with opened("/proc/thread-self/ns/net", os.O_RDONLY) as own:
+        with opened(f"/proc/{process}/ns/net", os.O_RDONLY) as other:
             enter_network(other)
-        finally:
-            os.close(other)
         try:
             yield
         finally:
             enter_network(own)
-    finally:
-        os.close(own)
 
 
 def _question(name: str, number: int) -> bytes:

@@ -246,7 +246,8 @@ def signal_process(process: ProcessId, number: int) -> bool:
 
 
 def signal_group(leader: ProcessId, number: int) -> bool:
-    """Signal the process group of `leader` while the leader lives. False when it is gone."""
+    """Signal the process group of `leader` while the leader lives. False when it is gone. `PermissionError` when it may not
+    be signalled."""
     if not is_alive(leader):
         return False
     try:

@@ -19,6 +19,7 @@ from functools import partial
 import trio
 from attrs import define
 
+from swarm.ports.storage import disk
 from swarm.ports.system.processes import (
     ProcessId,
     Spawn,
@@ -120,7 +121,7 @@ class Session:
 
     def _release_terminal(self) -> None:
         if self._terminal >= 0:
-            _close(self._terminal)
+            os.close(self._terminal)
             self._terminal = -1
 
 
@@ -154,10 +155,10 @@ def open_session(
                 theirs[0], ours[0] = os.pipe()
         pid = spawn(Spawn(arguments(name), env, theirs))
     except OSError:
-        _close(*ours.values(), *([terminal] if terminal >= 0 else []))
+        disk.close([*ours.values(), *([terminal] if terminal >= 0 else [])])
         raise
     finally:
-        _close(*theirs.values())
+        disk.close([*theirs.values()])
     found = stat(pid)
     assert found is not None, "a child has its status until it is reaped"
     streams = {number: trio.lowlevel.FdStream(descriptor) for number, descriptor in ours.items()}
@@ -181,13 +182,6 @@ async def end_session(leader: ProcessId) -> None:
         await ended(leader)
 
 
-def signal_session(leader: ProcessId, number: int) -> None:
-    """Signal the leader of a session and the processes of its group. `PermissionError` when this process may not."""
-    if is_alive(leader):
-        with suppress(ProcessLookupError):
-            os.killpg(leader.pid, number)
-
-
 def _members(session: int) -> list[ProcessId]:
     return [found.id for found in all_processes() if found.session == session]
 
@@ -200,8 +194,3 @@ def _signal(members: Iterable[ProcessId], number: int) -> None:
 def _set_size(terminal: int, rows: int, columns: int) -> None:
     if rows > 0 and columns > 0:
         fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("4H", min(rows, 0xFFFF), min(columns, 0xFFFF), 0, 0))
-
-
-def _close(*descriptors: int) -> None:
-    for descriptor in descriptors:
-        os.close(descriptor)
