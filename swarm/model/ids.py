@@ -24,6 +24,7 @@ Version = NewType("Version", int)
 """The Raft index of an object's last change; 0 for an object that was never stored."""
 Instant = NewType("Instant", float)
 """Seconds since 1970-01-01 UTC, by the clock port of the node that sets it."""
+NEVER = Instant(0.0)
 
 ID_LENGTH = 25
 ID_RANDOM_BYTES = 17

@@ -2,6 +2,8 @@
 
 `version` is the Raft index of the object's last change. Only the store sets it. A task refers to its service's revision
 instead of carrying a copy of the spec, so that 100,000 tasks stay small.
+
+The cluster, its files and its volumes are in files of their own, and can be imported from here like the others.
 """
 
 from __future__ import annotations
@@ -11,12 +13,18 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
-from swarm.model.copies import NO_COPIES, Copies
+from swarm.model.cluster import Cluster as Cluster
+from swarm.model.cluster import JoinTokens as JoinTokens
+from swarm.model.cluster import ManagerLock as ManagerLock
+from swarm.model.cluster import RootRotation as RootRotation
+from swarm.model.cluster_files import ClusterFile as ClusterFile
+from swarm.model.cluster_files import file_key as file_key
+from swarm.model.cluster_files import name_key as name_key
+from swarm.model.cluster_files import used_key as used_key
 from swarm.model.driver_volumes import DriverVolume
+from swarm.model.ids import NEVER as NEVER
 from swarm.model.ids import (
     NO_NODE,
-    ClusterId,
-    FileNumber,
     Instant,
     NodeId,
     NodeNumber,
@@ -27,25 +35,22 @@ from swarm.model.ids import (
     TaskId,
     Version,
 )
-from swarm.model.limited_tokens import LimitedToken
-from swarm.model.people import Person
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.runs import Run, RunState
-from swarm.model.specs import ClusterSettings, FileUse, GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
+from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
 from swarm.model.states import (
     COMPLETE,
     PENDING,
     RUNNING,
-    FileKind,
-    MoveStep,
     NodeState,
     Origin,
     Role,
     TaskState,
     UpdateState,
 )
-
-NEVER = Instant(0.0)
+from swarm.model.volumes import Home as Home
+from swarm.model.volumes import Move as Move
+from swarm.model.volumes import Volume as Volume
 
 
 @frozen(weakref_slot=False)
@@ -312,135 +317,6 @@ class Node:
     """When an operator last said that it is off. See `plan/nodes/fencing.py`."""
 
 
-@frozen
-class JoinTokens:
-    """The secrets that let a machine join, one for each role."""
-
-    worker: str = field(repr=False)
-    manager: str = field(repr=False)
-
-
-@frozen
-class RootRotation:
-    """The replacement of the cluster's root while it is under way."""
-
-    certificate: bytes
-    """PEM of the new root."""
-    root_key: bytes = field(repr=False)
-    """PEM of its key, which signs all certificates from now on."""
-    cross_certificate: bytes
-    """The new root, signed by the old one. It is sent along with nodes' certificates."""
-    tokens: JoinTokens
-    """The join tokens after the replacement."""
-    started_at: Instant
-    grace_s: float
-    """Seconds of absence after which a node no longer keeps the old root."""
-    signers: tuple[str, ...] = ()
-    """URLs of external CAs that have the new root's key; `root_key` is empty then."""
-
-
-@frozen
-class ManagerLock:
-    """The key that managers encrypt their disks with. Operators keep a copy elsewhere."""
-
-    generation: int = 0
-    """Counts the changes of the key. 0 in a cluster that never was locked."""
-    key: bytes = field(default=b"", repr=False)
-    """Empty if managers are not locked. It is only sent to operators who ask for it."""
-
-
-@frozen
-class Cluster:
-    """The single cluster object: settings, trust roots, join tokens, removed nodes. Its store key is its id."""
-
-    id: ClusterId
-    settings: ClusterSettings = ClusterSettings()
-    root_certificate: bytes = b""
-    """PEM of the root, whose digest is in the join tokens. Nodes trust `trusted_roots`."""
-    root_key: bytes = field(default=b"", repr=False)
-    """PEM of the signing key. It never leaves the managers."""
-    tokens: JoinTokens = JoinTokens("", "")
-    removed_nodes: dict[str, float] = field(factory=dict)
-    """Node id to the expiry of its last certificate (seconds since 1970).
-
-    The node is refused until some days after that.
-    """
-    created_at: Instant = NEVER
-    version: Version = Version(0)
-    rotation: RootRotation | None = None
-    lock: ManagerLock = ManagerLock()
-    signers: tuple[str, ...] = ()
-    """URLs of external CAs that sign certificates; `root_key` is empty then."""
-    changed_at: Instant = NEVER
-    """When an operator last changed it."""
-    changed_by: str = ""
-    """The name of the node on which the command was run."""
-    limited_tokens: tuple[LimitedToken, ...] = ()
-    certificates_since: dict[str, float] = field(factory=dict)
-    """Maps a node's ID to the beginning of its oldest certificate that counts (seconds since 1970).
-
-    The keys of earlier ones were on a manager's disk before it was locked, or before its unlock key was replaced.
-    """
-    people: tuple[Person, ...] = ()
-    """Those who may use the cluster from their own machines."""
-
-    @property
-    def trusted_roots(self) -> bytes:
-        """PEM bundle that every node trusts: the root, and the one that replaces it."""
-        return self.root_certificate if self.rotation is None else self.root_certificate + self.rotation.certificate
-
-    @property
-    def signers_now(self) -> tuple[str, ...]:
-        """The external CAs that sign certificates now. Empty if the managers do."""
-        return self.signers if self.rotation is None else self.rotation.signers
-
-    @property
-    def signing_root(self) -> bytes:
-        """PEM of the root that signs certificates now."""
-        return self.root_certificate if self.rotation is None else self.rotation.certificate
-
-
-@frozen(weakref_slot=False)
-class ClusterFile:
-    """One version of a secret or config: a file that the managers keep for tasks. New content becomes a new version.
-
-    Its store key is `file_key(kind, name, number)`, so if two writers create the next version at once, one is refused.
-    """
-
-    kind: FileKind
-    name: str
-    number: FileNumber
-    data: bytes = field(repr=False)
-    labels: Labels = field(factory=dict, hash=False)
-    created_at: Instant = NEVER
-    version: Version = Version(0)
-    first_at: Instant = NEVER
-    """When the name's first version was created. That version may be gone."""
-    template: str = ""
-    """`golang` if each task gets the content with its placeholders expanded."""
-    driver: str = ""
-    """The secret driver that has the content; `data` is empty then."""
-
-    @property
-    def id(self) -> str:
-        return file_key(self.kind, self.name, self.number)
-
-
-def file_key(kind: FileKind, name: str, number: FileNumber) -> str:
-    """The store key of a version: `secret/db-password.3`."""
-    return f"{name_key(kind, name)}.{number}"
-
-
-def name_key(kind: FileKind, name: str) -> str:
-    """The common part of all versions' keys. Names ignore case, and secrets and configs have separate names."""
-    return f"{kind.value}/{name.casefold()}"
-
-
-def used_key(use: FileUse) -> str:
-    """The store key of the version that a task uses."""
-    return file_key(use.kind, use.name, use.number)
-
-
 def _check_subnet(network: object, field: object, subnet: str) -> None:
     IPv4Network(subnet)
 
@@ -489,60 +365,6 @@ class Network:
 def network_key(name: str) -> str:
     """The store key of a network. Names ignore case."""
     return name.casefold()
-
-
-@frozen(weakref_slot=False)
-class Home:
-    """A node that has a volume's data."""
-
-    node_id: NodeId
-    hostname: str = ""
-    """For people: the node may have left the cluster."""
-    is_given_up: bool = False
-    """Whether the node was removed by force, or is off, as an operator says."""
-
-
-@frozen(weakref_slot=False)
-class Move:
-    """The move of a volume's data to another node."""
-
-    source: NodeId
-    target: NodeId
-    ticket: str = field(repr=False)
-    """What the target shows the source to get the data. Only these two nodes know it."""
-    step: MoveStep = MoveStep.COPYING
-    started_at: Instant = NEVER
-    error: str = ""
-    """Why it does not go on at present."""
-    is_drain: bool = False
-    """It began since the source was drained, and ends if that is over before the tasks have stopped."""
-    is_whole: bool = False
-    """The target has the last changes, and waits for those of volumes that are used together with this one."""
-
-
-@frozen(weakref_slot=False)
-class Volume:
-    """A named volume of the nodes' own engines, and where its data are. Its store key is its name.
-
-    The planner `volumes` makes it once a task has written there. Tasks that name it go to its homes.
-    """
-
-    name: str
-    homes: tuple[Home, ...] = ()
-    """In the order in which they got it. More than one if several tasks of a service use it on different nodes."""
-    created_at: Instant = NEVER
-    version: Version = Version(0)
-    move: Move | None = None
-    copies: Copies = NO_COPIES
-
-    @property
-    def id(self) -> str:
-        return self.name
-
-    @property
-    def nodes(self) -> list[NodeId]:
-        """The ids of its homes."""
-        return [home.node_id for home in self.homes]
 
 
 StoreObject: TypeAlias = Cluster | Node | Service | Revision | Task | ClusterFile | Network | Volume | DriverVolume

@@ -12,7 +12,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model import changes, copies, driver_volumes, objects, reasons, runs, specs, states
+from swarm.model import (
+    changes,
+    cluster,
+    cluster_files,
+    copies,
+    driver_volumes,
+    objects,
+    reasons,
+    runs,
+    specs,
+    states,
+    volumes,
+)
 from swarm.model.codec import plain
 from swarm.model.codec.plain import PlainError, decoder, dumps, encoder, loads
 from swarm.model.objects import Network, Node, StoreObject, Task, TaskStatus
@@ -210,6 +222,10 @@ def layout() -> dict[str, str]:
         cls
         for module in (
             objects,
+            cluster,
+            cluster_files,
+            volumes,
+            specs.runtimes,
             specs.services,
             specs.nodes,
             specs.autoscale,

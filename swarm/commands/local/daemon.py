@@ -143,7 +143,7 @@ def _announce(news: dict[str, str]) -> None:
 def _start_detached(options: StartOptions, secret: str | None) -> None:
     """Start this very command again without `--detach`, and report on it until it is ready."""
     from swarm.ports.storage.files import open_log
-    from swarm.ports.storage.state_dir import refuse_foreign
+    from swarm.ports.storage.foreign_files import refuse_foreign
 
     directory = options.directory
     try:

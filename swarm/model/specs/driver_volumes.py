@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.specs.services import Labels
+from swarm.model.specs.runtimes import Labels
 from swarm.model.states import Availability, Sharing, VolumeScope
 
 

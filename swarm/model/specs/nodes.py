@@ -5,7 +5,8 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.specs.driver_volumes import DriverDescription
-from swarm.model.specs.services import NO_RESOURCES, Labels, Platform, Resources
+from swarm.model.specs.runtimes import Labels
+from swarm.model.specs.services import NO_RESOURCES, Platform, Resources
 from swarm.model.states import Availability, Membership, Role
 
 FIRST_VERSION = 1

@@ -10,6 +10,7 @@ from swarm.ports.storage.home import ROOT_STATE, default_state_path
 from swarm.ports.storage.home import SOCKET_NAME as SOCKET_NAME
 
 LOG_NAME, NODE_FILE = "swarm.log", "node.json"
+LEFT_RAFT_FILE, LEAVING_FILE = "left-raft", "leaving"
 DOCKER_SOCKET_NAME = "docker.sock"
 CONTAINERS_SOCKET = "api/docker.sock"
 """The same API for containers, which mount the directory."""

@@ -37,23 +37,18 @@ from swarm.model.ids import NodeId, RaftId
 from swarm.plan.networks.tunnels import OwnKey
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.files import (
-    LOCK_NAME,
-    TEMPORARY_SUFFIX,
-    DiskFiles,
     Files,
     StateDirError,
     lock_directory,
     parse_json,
 )
-from swarm.ports.storage.home import COPIES_NAME
+from swarm.ports.storage.foreign_files import refuse_foreign
 from swarm.ports.storage.node_file import NewerFormat, NodeFile, decode_node, encode_node
 from swarm.ports.storage.paths import (
-    DOCKER_SOCKET_NAME,
-    LOG_NAME,
-    MOUNTS,
+    LEAVING_FILE,
+    LEFT_RAFT_FILE,
     NODE_FILE,
     SOCKET_NAME,
-    SOCKETS,
     state_dir_flag,
 )
 from swarm.ports.storage.unfinished import (
@@ -71,32 +66,9 @@ from swarm.runtime.errors import ErrorCode
 ROOTS_FILE, IDENTITY_FILE, JOIN_FILE = "pki/roots.pem", "pki/node.pem", "pki/join.json"
 FOUNDING_FILE = "pki/founding.json"
 TUNNEL_FILE, TUNNEL_NODES_FILE = "pki/tunnel.json", "pki/tunnel-nodes.json"
-DATA_KEY_FILE, LEFT_RAFT_FILE, LEAVING_FILE = "raft/data.key", "left-raft", "leaving"
-MEMBER_FILE = "raft/member"
+DATA_KEY_FILE, MEMBER_FILE = "raft/data.key", "raft/member"
 SOCKET_PATH_BYTES_MAX = 107
 """The longest path of a unix socket on Linux, in bytes."""
-_OURS = frozenset(
-    {
-        NODE_FILE,
-        "pki",
-        "raft",
-        "agent",
-        "tasks",
-        "api",
-        "images",
-        SOCKETS,
-        MOUNTS,
-        LEFT_RAFT_FILE,
-        LEAVING_FILE,
-        SOCKET_NAME,
-        COPIES_NAME,
-        DOCKER_SOCKET_NAME,
-        LOG_NAME,
-        LOCK_NAME,
-    }
-)
-_OF_FILE_SYSTEMS = "lost+found"
-"""Found in the root of a new file system, and of one that holds the whole machine."""
 _AFTER_NODE_FILE = ("raft", "agent", "tasks")
 """Created only by a node that has its `node.json`."""
 _ERASED = (NODE_FILE, DATA_KEY_FILE, "raft", LEFT_RAFT_FILE, "tasks", "agent", "api", "images", "pki")
@@ -381,33 +353,9 @@ def open_state_dir(path: Path) -> StateDir:
             "name a shorter one with --state-dir",
         )
     refuse_foreign(root)
-    files: DiskFiles = lock_directory(root)
+    files = lock_directory(root)
     try:
         return StateDir(files)
     except BaseException:
         files.close()
         raise
-
-
-def refuse_foreign(root: Path) -> None:
-    """Raise PRECONDITION when the directory holds other files, so that the node's files are never mixed with them.
-
-    One matching name is not a sign of a node: many directories have a `tasks`, and `/` would be closed to its users.
-    """
-    try:
-        names = {entry.name for entry in root.iterdir()}
-    except FileNotFoundError:
-        return
-    except NotADirectoryError:
-        raise StateDirError(
-            ErrorCode.PRECONDITION, f"{root} is not a directory; name another one with --state-dir"
-        ) from None
-    except OSError:
-        return  # locking it will report the problem
-    others = sorted(name for name in names - {_OF_FILE_SYSTEMS} if name.removesuffix(TEMPORARY_SUFFIX) not in _OURS)
-    if others and NODE_FILE not in names:
-        raise StateDirError(
-            ErrorCode.PRECONDITION,
-            f"{root} is not empty and holds no node ({', '.join(others[:3])}{', ...' if len(others) > 3 else ''}): name an "
-            "empty or new directory with --state-dir",
-        )
