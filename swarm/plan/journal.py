@@ -99,7 +99,6 @@ class Journal:
 
 
 def position_of(event: ClusterEvent) -> Position:
-    """The event's position."""
     return event.index, event.number
 
 

@@ -35,19 +35,15 @@ class _Drawn:
         self._random = random
 
     def bytes(self, size: int) -> bytes:
-        """`size` random bytes."""
         return self._random.randbytes(size)
 
     def uniform(self, low: float, high: float) -> float:
-        """A number between low and high."""
         return self._random.uniform(low, high)
 
     def integer(self, low: int, high: int) -> int:
-        """An integer in [low, high]."""
         return self._random.randint(low, high)
 
     def new(self) -> str:
-        """A new object ID."""
         return id_from_bytes(self.bytes(ID_RANDOM_BYTES))
 
 

@@ -51,7 +51,6 @@ _OBJECT_TYPES: dict[int, type] = {number: cls for cls, number in _OBJECT_CODES.i
 
 
 def encode_groups(groups: Sequence[Group]) -> bytes:
-    """The groups as bytes."""
     tables: dict[int, list[Any]] = {}
     codes: list[int] = []
     for group in groups:

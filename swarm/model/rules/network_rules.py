@@ -26,7 +26,6 @@ _LABEL = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]{0,61}[a-zA-Z0-9])?\Z")
 
 
 def is_address(text: str) -> bool:
-    """Whether the text is an IP address."""
     try:
         ip_address(text)
     except ValueError:
@@ -35,7 +34,6 @@ def is_address(text: str) -> bool:
 
 
 def resolver_problems(container: ContainerSpec) -> Iterator[str]:
-    """All problems in a container's resolver settings."""
     if len(container.dns) > NAME_SERVERS_MAX:
         yield f"{len(container.dns)} name servers; C libraries ask {NAME_SERVERS_MAX}"
     for server in container.dns:

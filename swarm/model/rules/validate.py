@@ -309,7 +309,6 @@ def order_problems(spec: ServiceSpec) -> Iterator[str]:
 
 
 def schedule_problems(spec: ServiceSpec) -> Iterator[str]:
-    """Problems of the service's schedule."""
     schedule = spec.schedule
     if schedule is None:
         return

@@ -25,7 +25,6 @@ class DriverVolumeTable:
         """Revisions by the sources of their mounts, then by their store key."""
 
     def named(self, name: str) -> DriverVolume | None:
-        """The volume of this name."""
         return self._volumes.get(name)
 
     def all(self) -> Collection[DriverVolume]:

@@ -101,7 +101,6 @@ class MeshTable:
         return id in self._lines
 
     def ports(self) -> Collection[PortKey]:
-        """All published ports."""
         return self._by_port.keys()
 
     def to_reserve(self) -> frozenset[PortKey]:

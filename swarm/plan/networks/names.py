@@ -306,7 +306,6 @@ class NameTable:
         return addresses_for(stack, [self.find(network, name)])
 
     def all(self) -> Collection[KnownNetwork]:
-        """All known networks."""
         return self._networks.values()
 
     def get(self, network: str) -> KnownNetwork | None:

@@ -60,7 +60,6 @@ class PendingGroup:
         self.explained_at = NEVER
 
     def add(self, task: Task) -> None:
-        """Add a waiting task."""
         self.tasks[task.id] = self.unexplained[task.id] = None
         if task.origin is Origin.UPDATE:
             self.first[task.id] = None

@@ -29,7 +29,6 @@ class Standing(Enum):
 
 
 def standing_of(ctx: ServiceContext, node: Node | None) -> Standing:
-    """The node's state for the service."""
     if node is None:
         return Standing.GONE
     if node.spec.availability is Availability.DRAIN:

@@ -51,7 +51,6 @@ class SlotProgress(Enum):
 
 
 def progress_of(slot: Slot) -> SlotProgress:
-    """The slot's progress."""
     if any(task.status.state is TaskState.COMPLETE for task in slot.tasks):
         return SlotProgress.DONE
     if any(task.is_live for task in slot.tasks):

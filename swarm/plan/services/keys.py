@@ -71,7 +71,6 @@ def node_key(node_id: NodeId) -> str:
 
 
 def parse_key(text: str) -> PlanKey:
-    """The parsed form of a key."""
     if text == EVERYTHING:
         return PlanKey(everything=True)
     if text.startswith(ON_NODE):

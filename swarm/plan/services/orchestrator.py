@@ -154,7 +154,6 @@ class Orchestrator(ABC):
     def plan(
         self, view: StoreView, keys: Collection[str], memory: OrchestratorMemory, now: Instant, ids: Ids
     ) -> Plan[OrchestratorMemory]:
-        """The changes for these keys."""
         draft = PlanDraft(view, now, ids, self.name, CHANGES_A_PLAN, SLOTS_A_PLAN)
         works, unwell = dict(memory.works), set(memory.unwell)
         whole: Named = {}

@@ -39,9 +39,7 @@ class PatientResolver(trio.abc.HostnameResolver):
     """Looks names up in a thread, as trio does, and waits while the machine has no room for one."""
 
     async def getaddrinfo(self, *args: Any) -> Any:
-        """See `socket.getaddrinfo`."""
         return await threads.run_sync(socket.getaddrinfo, *args, abandon_on_cancel=True)
 
     async def getnameinfo(self, *args: Any) -> Any:
-        """See `socket.getnameinfo`."""
         return await threads.run_sync(socket.getnameinfo, *args, abandon_on_cancel=True)

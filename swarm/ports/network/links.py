@@ -113,7 +113,6 @@ class Devices:
         return theirs.encode() not in (b"", ours)
 
     async def devices(self) -> dict[str, Device]:
-        """All devices by name."""
         return await self._kernel(read_devices)
 
     async def _kernel(self, read: Callable[[socket.socket], T], protocol: int = 0) -> T:
@@ -194,7 +193,6 @@ class Devices:
         await self._run("ip", "link", "set", device, "master", bridge, "up")
 
     async def remove(self, device: str) -> None:
-        """Remove a device."""
         await self._run("ip", "link", "delete", device)
 
     async def neighbours_max(self) -> int:

@@ -23,7 +23,6 @@ _SIOCGIFADDR = 0x8915
 
 
 def machine_hostname() -> str:
-    """The machine's own name."""
     return socket.gethostname()
 
 

@@ -183,7 +183,6 @@ class WireGuard:
         return frozenset(address for device in (await self._links.devices()).values() for address in device.addresses)
 
     async def inspect(self) -> Seen:
-        """The present devices with their peers."""
         printed = await self._run("wg", "show", "all", "dump")
         with understood("the output of `wg show all dump`"):
             return parse_dump(printed.decode())
@@ -237,7 +236,6 @@ class WireGuard:
             await self._run("ip", "-force", "-batch", "-", stdin="".join(lines), may_fail=is_6)
 
     async def add_peers(self, device: str, peers: Mapping[str, SeenPeer]) -> None:
-        """Add peers or change them."""
         rest = iter(peers.items())
         while some := list(islice(rest, _PEERS_AT_ONCE)):
             words: list[str] = []
@@ -248,7 +246,6 @@ class WireGuard:
             await self._run("wg", "set", device, *words)
 
     async def remove_peers(self, device: str, public_keys: Sequence[str]) -> None:
-        """Remove peers."""
         rest = iter(public_keys)
         while some := list(islice(rest, _PEERS_AT_ONCE)):
             await self._run("wg", "set", device, *[word for key in some for word in ("peer", key, "remove")])

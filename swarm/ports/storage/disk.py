@@ -59,7 +59,6 @@ def sync_name(path: str) -> None:
 
 
 def read_bytes(path: str) -> bytes:
-    """The whole content of a file."""
     with open(path, "rb", buffering=0) as file:
         return file.read()
 
@@ -133,7 +132,6 @@ def open_append(path: str) -> int:
 
 
 def close(descriptors: Sequence[int]) -> None:
-    """Close the descriptors."""
     for descriptor in descriptors:
         os.close(descriptor)
 
@@ -242,7 +240,6 @@ def remove_tree(path: str) -> None:
 
 
 def truncate(path: str, size: int) -> None:
-    """Cut a file to `size` bytes."""
     os.truncate(path, size)
 
 

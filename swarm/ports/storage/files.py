@@ -75,11 +75,9 @@ class DiskFiles:
 
     @property
     def root(self) -> Path:
-        """The root directory."""
         return self._root
 
     def read(self, name: str) -> bytes | None:
-        """The content of the file; None when there is none."""
         try:
             return (self._root / name).read_bytes()
         except FileNotFoundError:
@@ -103,7 +101,6 @@ class DiskFiles:
             raise _os_error(path, "written", error) from None
 
     def remove(self, name: str) -> None:
-        """Remove a file, or a directory and everything in it."""
         path = self._root / name
         try:
             if path.is_dir() and not path.is_symlink():
@@ -116,7 +113,6 @@ class DiskFiles:
             raise _os_error(path, "removed", error) from None
 
     def names(self) -> list[str]:
-        """The names in the root directory, sorted."""
         return sorted(entry.name for entry in self._root.iterdir())
 
     def close(self) -> None:

@@ -73,7 +73,6 @@ class NodeFile:
 
 
 def encode_node(node: NodeFile) -> bytes:
-    """The bytes of the file."""
     return json.dumps(_CONVERTER.unstructure(node), indent=2, sort_keys=True).encode() + b"\n"
 
 

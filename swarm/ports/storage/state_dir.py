@@ -86,7 +86,6 @@ class StateDir:
 
     @property
     def root(self) -> Path:
-        """The directory itself."""
         return self._files.root
 
     def path(self, name: str) -> Path:
@@ -95,7 +94,6 @@ class StateDir:
         return self._files.root / name
 
     def close(self) -> None:
-        """Release the directory for other processes."""
         self._files.close()
 
     # --- identity and settings ------------------------------------------------------------------------------------
@@ -217,7 +215,6 @@ class StateDir:
             return ()
 
     def save_tunnel_keys(self, keys: tuple[OwnKey, ...]) -> None:
-        """Replace the keys of this node's tunnels."""
         self._files.write(TUNNEL_FILE, json.dumps(cattrs.unstructure(keys)).encode())
 
     def tunnel_nodes(self) -> frozenset[NodeId]:
@@ -228,7 +225,6 @@ class StateDir:
             return frozenset()
 
     def save_tunnel_nodes(self, nodes: frozenset[NodeId]) -> None:
-        """Replace the nodes that have answered."""
         self._files.write(TUNNEL_NODES_FILE, json.dumps(sorted(nodes)).encode())
 
     def pending_join(self, entropy: Entropy) -> PendingJoin:

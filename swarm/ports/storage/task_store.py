@@ -109,7 +109,6 @@ class SqliteTaskStore:
             await self._run(lambda: self._record(rows))
 
     async def networks(self) -> list[NetworkChange]:
-        """The recorded networks, by name."""
         return await self._run(self._networks)
 
     async def record_networks(self, networks: Sequence[NetworkChange], removed: Iterable[str] = ()) -> None:
@@ -118,7 +117,6 @@ class SqliteTaskStore:
         await self._run(lambda: self._record_networks(networks, gone))
 
     async def aclose(self) -> None:
-        """Close the file."""
         await self._run(self._close)
 
     async def _run(self, function: Callable[[], T]) -> T:

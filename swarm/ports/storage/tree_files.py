@@ -131,7 +131,6 @@ def empty(root: Path) -> None:
 
 
 def is_empty(root: Path) -> bool:
-    """Whether nothing is in a directory."""
     return next(root.iterdir(), None) is None
 
 

@@ -68,7 +68,6 @@ class Vault:
     # --- files -----------------------------------------------------------------------------------------------------
     @property
     def root(self) -> Path:
-        """The root directory."""
         return self._files.root
 
     def read(self, name: str) -> bytes | None:
@@ -99,11 +98,9 @@ class Vault:
             self.lock, self._keys, self._sealer, self._wrapper = Lock(), (), None, None
 
     def names(self) -> list[str]:
-        """The names in the root directory, sorted."""
         return self._files.names()
 
     def close(self) -> None:
-        """Release the directory for other processes."""
         self._files.close()
 
     # --- the lock --------------------------------------------------------------------------------------------------

@@ -28,7 +28,6 @@ class FileWatch:
         self._descriptor = checked(self._system.inotify_init1(_NONBLOCKING_CLOSED_AT_EXEC))
 
     def close(self) -> None:
-        """Stop watching."""
         os.close(self._descriptor)
 
     def add(self, path: str) -> int:

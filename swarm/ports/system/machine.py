@@ -27,7 +27,6 @@ class Machine:
 
 
 def describe() -> Machine:
-    """Describe this machine."""
     system = os.uname()
     cpus_allowed, memory_allowed = cgroups.allowance(cgroups.hierarchies())
     nano_cpus = len(os.sched_getaffinity(0)) * _NANO_CPUS_PER_CORE

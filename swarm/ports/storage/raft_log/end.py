@@ -115,14 +115,12 @@ class LogEndFile:
         return is_new
 
     def close(self) -> None:
-        """Close the file."""
         with self._lock:
             if self._descriptor >= 0:
                 os.close(self._descriptor)
             self._descriptor, self._written = -1, LogEnd()
 
     def erase(self) -> None:
-        """Remove the file."""
         self.close()
         self._path.unlink(missing_ok=True)
 

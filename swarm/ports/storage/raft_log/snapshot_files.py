@@ -121,7 +121,6 @@ class SnapshotFiles:
         self._path(number).unlink(missing_ok=True)
 
     def erase(self) -> None:
-        """Remove all files."""
         self.number = 0
         self.sweep()
 

@@ -115,11 +115,9 @@ class SqliteLogStore:
         await self._in_thread(partial(self._database.note_gap, Gap.CERTAIN, index))
 
     async def mended(self) -> None:
-        """Forget the gap. Durable on return."""
         await self._in_thread(partial(self._database.note_gap, Gap.NONE))
 
     async def erase(self) -> None:
-        """Remove all files."""
         await self._in_thread(self._database.erase)
         await self._in_snapshot_thread(self._snapshots.erase)
 
