@@ -53,7 +53,7 @@ COMMANDS: dict[str, Callable[[], Awaitable[object]]] = {
     "mesh": lambda: mesh_links.has_ways(PLACE),
     "settings": machine_settings.found_off,
     "former tasks": system_plane._present_tasks,
-    "tunnels": WireGuard().look,
+    "tunnels": WireGuard().inspect,
     "tunnels' firewall": WireGuard().admit,
     "firewalls": lambda: MeshFirewalls().admit(frozenset({"tcp . 80"})),
 }
