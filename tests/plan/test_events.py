@@ -9,7 +9,8 @@ from attrs import evolve
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.events import Event
 from swarm.model.ids import FileNumber, Instant
-from swarm.model.objects import ClusterFile, JoinTokens, LimitedToken, ManagerLock, Network
+from swarm.model.limited_tokens import LimitedToken
+from swarm.model.objects import ClusterFile, JoinTokens, ManagerLock, Network
 from swarm.model.specs import ClusterSettings, Replicated, ReplicatedJob, UpdateConfig
 from swarm.model.states import Availability, FailureAction, FileKind, NodeState, Role
 from swarm.plan.narration import KINDS, ClusterEvent, events_of, past_events
