@@ -84,3 +84,12 @@ def test_a_gap_that_lasts_ends_with_the_drill() -> None:
     course = Course.of(world.store, NodeId("w1"), 0.0)
     course.end(40.0)
     assert course.report(50.0).services == (ServiceCourse("one", 1, 40.0, None),)
+
+
+def test_an_update_is_an_obstacle() -> None:
+    world = cluster()
+    world.create(spec("web", 2))
+    world.run()
+    world.declare(spec("web", 2, version="2"))
+    world.settle()
+    assert obstacles(world.store) == ["web is being updated"]

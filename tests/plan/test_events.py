@@ -8,9 +8,9 @@ from attrs import evolve
 
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.events import Event
-from swarm.model.ids import FileNumber, Instant
+from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.limited_tokens import LimitedToken
-from swarm.model.objects import ClusterFile, JoinTokens, ManagerLock, Network
+from swarm.model.objects import ClusterFile, JoinTokens, ManagerLock, Network, ProgramNote
 from swarm.model.specs import ClusterSettings, Replicated, ReplicatedJob, UpdateConfig
 from swarm.model.states import Availability, FailureAction, FileKind, NodeState, Role
 from swarm.plan.narration import KINDS, ClusterEvent, events_of, past_events
@@ -150,3 +150,26 @@ def test_the_store_remembers_what_was_created_and_who_changed_it() -> None:
         "service web create: ",
         "service web update: replicas 1 to 3",
     ]
+
+
+def test_a_secret_is_created_updated_and_removed_with_its_last_version() -> None:
+    world = World("m")
+    seen = listening(world)
+    first = ClusterFile(FileKind.SECRET, "key", FileNumber(1), b"1", created_at=world.now, first_at=world.now)
+    second = evolve(first, number=FileNumber(2), created_at=Instant(world.now + 1))
+    world.commit(Create(first))
+    world.commit(Create(second))
+    assert told(seen) == ["secret key create: ", "secret key update: version 2"]
+    world.commit(Delete(Kind.FILE, first.id))
+    assert told(seen) == []
+    world.commit(Delete(Kind.FILE, second.id))
+    assert told(seen) == ["secret key remove: "]
+
+
+def test_a_program_in_a_task_is_an_event_with_its_command() -> None:
+    world = World("m")
+    world.create(spec())
+    world.run()
+    seen = listening(world)
+    world.commit(Update(evolve(world.running()[0], last_program=ProgramNote(world.now, NodeId("m"), "sh -c date"))))
+    assert [event.by for event in seen] == ["m"] and told(seen) == ["task web.1 exec: sh -c date"]

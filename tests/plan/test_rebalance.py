@@ -10,11 +10,13 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model.ids import Instant
+from swarm.model.ids import Instant, ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import (
     ContainerSpec,
     Dependency,
+    Global,
+    Isolation,
     Mount,
     Placement,
     Port,
@@ -22,10 +24,21 @@ from swarm.model.specs import (
     Resources,
     RestartPolicy,
     ServiceSpec,
+    TaskSpec,
 )
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.rebalance import MOVES_MAX, STAYED_S, Move, begin, call_off, first_moves, is_quiet, most_an_hour
+from swarm.plan.rebalance import (
+    MOVES_MAX,
+    STAYED_S,
+    Move,
+    begin,
+    call_off,
+    first_moves,
+    is_quiet,
+    may_move,
+    most_an_hour,
+)
 from swarm.plan.schedule.planner import Scheduler
 from swarm.plan.slices import in_one_go
 from tests.plan.world import World, planners, spec
@@ -199,3 +212,14 @@ def test_a_look_at_many_services_lets_others_work_in_between() -> None:
     found = tuple(moves(world.store, world.store.services()))
     for most in (1, 2, 99):
         assert in_one_go(first_moves(world.store, world.store.services(), most)) == found[:most] != ()
+
+
+def test_global_services_and_those_with_another_network_never_move() -> None:
+    follower = ServiceSpec("web", TaskSpec(ContainerSpec("app", isolation=Isolation(network_of="service:vpn"))))
+    found = [may_move(Service(ServiceId("s"), it), is_named=True) for it in (spec(), spec(mode=Global()), follower)]
+    assert found == [True, False, False]
+
+
+def test_nothing_moves_while_no_node_takes_another_task() -> None:
+    world = begun("a b", spec(replicas=2, placement=Placement(max_replicas=1)), spec("other", 1))
+    assert [*moves(world.store, [world.service()])] == []

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.model.changes import Delete, Kind, Update
+from swarm.model.driver_volumes import DriverTrouble
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.specs import Replicated, Topology
@@ -340,3 +341,17 @@ def test_a_place_is_found_without_a_look_at_each_volume_for_each_node(monkeypatc
     monkeypatch.setattr(place, "users", users)
     assert place.stay_with_drivers(world.store, database(), world.running("db0")[0], {}) is not None
     assert sorted(looks) == ["data", *[f"v{number}" for number in range(10)]]
+
+
+def test_a_volume_that_is_not_made_or_is_being_deleted_says_what_its_driver_said() -> None:
+    world = World("w1")
+    world.make()
+    new = world.volume()
+    troubled = evolve(new, trouble=DriverTrouble("INTERNAL", "no disks", 3, world.now, NodeId("w1")))
+    volumes = (new, troubled, evolve(new, step=VolumeStep.DELETING), evolve(troubled, step=VolumeStep.DELETING))
+    assert [volume_text(world.store, volume) for volume in volumes] == [
+        "made with its first task",
+        "not made yet: disk says INTERNAL: no disks (try 3)",
+        "being deleted",
+        "being deleted: disk says INTERNAL: no disks (try 3)",
+    ]

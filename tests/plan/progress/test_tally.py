@@ -11,7 +11,7 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.specs import Global, ReplicatedJob
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.progress.counts import FAILING_S, keeps_failing, service_counts
-from swarm.plan.progress.tally import Tally
+from swarm.plan.progress.tally import SLICE, Tally
 from tests.plan.world import World, spec
 
 STEPS = ("scale", "update", "break", "down", "ready", "remove", "create", "node", "time")
@@ -126,3 +126,18 @@ def test_a_job_whose_tasks_fail_is_tried_again_and_not_called_failing() -> None:
     world.create(spec(mode=ReplicatedJob(1, 1)))
     world.pass_time(30)
     assert not keeps_failing(world.store, world.service(), world.now)
+
+
+def test_a_count_pauses_after_a_large_service_and_takes_changes_meanwhile_once() -> None:
+    world, tally = World(), Tally()
+    world.create(spec("large", SLICE))
+    world.create(spec(replicas=1))
+    world.settle()
+    building = tally.build(world.store)
+    next(building)
+    assert list(tally.services) == [world.service("large").id]
+    following(world, tally)
+    world.create(spec("late", 2))
+    world.settle()
+    assert [*building] == []
+    assert counts_of(tally) == counts_of(built(world))

@@ -13,6 +13,7 @@ from swarm.model.objects import Task
 from swarm.model.specs import Global, Placement, RestartPolicy, UpdateConfig
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState, UpdateOrder, UpdateState
 from swarm.plan.services import global_services
+from swarm.plan.services.orchestrator import CHANGES_A_PLAN
 from tests.plan.world import World, nothing_to_do, spec
 
 
@@ -302,3 +303,12 @@ def test_a_service_on_many_new_nodes_looks_at_each_a_few_times(monkeypatch: pyte
     world.settle()
     assert len(world.tasks()) == 2_000
     assert looks <= 4 * 2_000
+
+
+def test_more_nodes_than_one_plan_changes_all_get_their_task() -> None:
+    nodes = [f"n{number}" for number in range(CHANGES_A_PLAN + 5)]
+    world = World(" ".join(nodes))
+    world.settle()
+    world.create(spec(mode=Global()))
+    world.settle()
+    assert sorted(task.node_id for task in world.live()) == sorted(nodes)

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Advance
+from swarm.model.changes import Advance, Create
 from swarm.model.events import Event
 from swarm.model.ids import TaskId, Version
 from swarm.model.objects import Task, TaskStatus
@@ -17,6 +17,7 @@ from swarm.plan.services import jobs
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.jobs import JobsPlanner, SlotProgress, repair_slot
 from swarm.plan.services.keys import slot_key
+from swarm.plan.services.orchestrator import CHANGES_A_PLAN
 from swarm.plan.services.slots import Slot
 from tests.plan.world import CountingIds, World, nothing_to_do, spec
 
@@ -370,3 +371,30 @@ def test_a_run_that_still_stops_is_waited_for_when_its_node_takes_tasks_again() 
     world.stubborn.clear()
     world.run()
     assert [task.id for task in world.running()] == [second.id]
+
+
+@pytest.mark.parametrize(
+    ("twin", "why"),
+    [
+        (TaskState.RUNNING, "another task serves its slot"),
+        (TaskState.FAILED, "another task of its slot ended after it"),
+    ],
+)
+def test_a_failed_task_beside_another_one_of_its_slot_is_not_restarted(twin: TaskState, why: str) -> None:
+    world = world_with(ReplicatedJob(1, 1))
+    world.lasting = True
+    world.run()
+    (task,) = world.live()
+    world.commit(Create(evolve(task, id=TaskId("twin"), status=TaskStatus(twin, at=world.now), version=Version(0))))
+    world.report(task.id, TaskState.FAILED)
+    world.settle()
+    failed = world.task(task.id)
+    assert not failed.is_live and failed.reason is not None and failed.reason.text == why
+    assert len(world.live()) == 1
+
+
+def test_a_global_job_on_more_nodes_than_one_plan_changes_reaches_all_of_them() -> None:
+    nodes = [f"n{number}" for number in range(CHANGES_A_PLAN + 5)]
+    world = world_with(GlobalJob(), " ".join(nodes))
+    world.settle()
+    assert sorted(task.node_id for task in world.live()) == sorted(nodes)

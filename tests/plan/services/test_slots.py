@@ -16,7 +16,7 @@ from swarm.plan.services.keys import ALL, EVERYTHING, PlanKey, node_key, parse_k
 from swarm.plan.services.orchestrator import CHANGES_A_PLAN
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.services.restart import judge, old_task_timeout_s, restarts_after
-from swarm.plan.services.slots import Candidate, choose_removed
+from swarm.plan.services.slots import RANKED_A_TURN, Candidate, choose_removed
 from swarm.plan.slices import in_one_go
 from tests.plan.world import CountingIds, World, spec
 
@@ -194,3 +194,9 @@ def test_a_large_scale_down_is_done_in_slices() -> None:
     world.new_leader()
     world.run()
     assert len(world.tasks()) == CHANGES_A_PLAN
+
+
+def test_very_many_slots_are_ranked_in_slices_with_the_same_result() -> None:
+    many = [Candidate(number, NodeId(f"n{number % 2}"), True, True) for number in range(1, RANKED_A_TURN + 1)]
+    assert len([*choose_removed(many, 2)]) == 3
+    assert in_one_go(choose_removed(many, 2)) == [str(RANKED_A_TURN), str(RANKED_A_TURN - 1)]
