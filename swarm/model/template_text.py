@@ -9,6 +9,7 @@ becomes an empty text. Branches that are not taken are checked too. Inserted tex
 
 from __future__ import annotations
 
+import operator
 import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import TypeAlias
@@ -202,13 +203,14 @@ class _Call:
         """The value of the whole placeholder."""
         found = self._pipeline(0)
         if self.at < len(self.tokens):
-            raise self.wrong(
-                f": {quoted(self.tokens[self.at].text)} is not understood here; {known(self.values, self.tables)}"
-            )
+            raise self._unknown(f": {quoted(self.tokens[self.at].text)} is not understood here")
         return found
 
     def wrong(self, why: str) -> TemplateError:
         return TemplateError(f"{brief(self.placeholder)}{why}")
+
+    def _unknown(self, why: str) -> TemplateError:
+        return self.wrong(f"{why}; {known(self.values, self.tables)}")
 
     def _peek(self) -> _Token | None:
         return self.tokens[self.at] if self.at < len(self.tokens) else None
@@ -226,11 +228,11 @@ class _Call:
         token = self._peek()
         if token is None or token.kind != "word":
             if last:
-                raise self.wrong(f": after | stands a function; {known(self.values, self.tables)}")
+                raise self._unknown(": after | stands a function")
             return self._operand(depth)
         function = _FUNCTIONS.get(token.text) or (_entry(token.text) if token.text in self.tables else None)
         if function is None:
-            raise self.wrong(f": {quoted(token.text)} is not a function; {known(self.values, self.tables)}")
+            raise self._unknown(f": {quoted(token.text)} is not a function")
         self.at += 1
         operands: list[Value] = []
         while (token := self._peek()) is not None and not (token.kind == "sign" and token.text in ")|"):
@@ -240,7 +242,7 @@ class _Call:
     def _operand(self, depth: int) -> Value:
         token = self._peek()
         if token is None or depth > DEPTH_MAX:
-            raise self.wrong(f" is not complete; {known(self.values, self.tables)}")
+            raise self._unknown(" is not complete")
         self.at += 1
         match token.kind:
             case "field":
@@ -257,7 +259,7 @@ class _Call:
                 self.at += 1
                 return value
             case _:
-                raise self.wrong(f": {quoted(token.text)} is not understood here; {known(self.values, self.tables)}")
+                raise self._unknown(f": {quoted(token.text)} is not understood here")
 
     def _field(self, path: str) -> Value:
         value: Value = self.values
@@ -268,7 +270,7 @@ class _Call:
             if name not in value and walked in SETS:
                 raise self.lacking(name, walked, value)
             if name not in value:
-                raise self.wrong(f": {walked}.{brief(name)} is not known; {known(self.values, self.tables)}")
+                raise self._unknown(f": {walked}.{brief(name)} is not known")
             value = value[name]
             walked += "." + name
         return value
@@ -344,12 +346,12 @@ def _not(call: _Call, operands: list[Value]) -> Value:
 _FUNCTIONS: Mapping[str, Callable[[_Call, list[Value]], Value]] = {
     "index": _index,
     "join": _join,
-    "eq": _comparison("eq", lambda one, other: one == other),
-    "ne": _comparison("ne", lambda one, other: one != other),
-    "lt": _comparison("lt", lambda one, other: one < other),
-    "le": _comparison("le", lambda one, other: one <= other),
-    "gt": _comparison("gt", lambda one, other: one > other),
-    "ge": _comparison("ge", lambda one, other: one >= other),
+    "eq": _comparison("eq", operator.eq),
+    "ne": _comparison("ne", operator.ne),
+    "lt": _comparison("lt", operator.lt),
+    "le": _comparison("le", operator.le),
+    "gt": _comparison("gt", operator.gt),
+    "ge": _comparison("ge", operator.ge),
     "and": _logic("and"),
     "or": _logic("or"),
     "not": _not,

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from operator import attrgetter
 
+from swarm.model.constraints import NODE_LABEL_PREFIX, Constraint
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
@@ -128,7 +129,7 @@ class Fleet:
         for constraint in need.matcher.constraints:
             if constraint.negated:
                 continue
-            key = _index_key(constraint.key)
+            key = _index_key(constraint)
             if key is None:
                 continue
             index = self._indexes.get(key)
@@ -163,16 +164,10 @@ class _ValueIndex:
         return self._holders.get(value.casefold(), ())
 
 
-_LABEL_PREFIX = "node.labels."
-
-
-def _index_key(constraint_key: str) -> str | None:
-    lowered = constraint_key.lower()
-    if lowered in ("node.id", "node.hostname"):
-        return lowered
-    if lowered.startswith(_LABEL_PREFIX) and len(lowered) > len(_LABEL_PREFIX):
-        return _LABEL_PREFIX + constraint_key[len(_LABEL_PREFIX) :]
-    return None
+def _index_key(constraint: Constraint) -> str | None:
+    if (label := constraint.node_label) is not None:
+        return NODE_LABEL_PREFIX + label
+    return key if (key := constraint.key.lower()) in ("node.id", "node.hostname") else None
 
 
 def _reader(key: str) -> Callable[[Node], str]:
@@ -180,5 +175,5 @@ def _reader(key: str) -> Callable[[Node], str]:
         return lambda node: node.id
     if key == "node.hostname":
         return lambda node: node.description.hostname
-    name = key[len(_LABEL_PREFIX) :]
+    name = key.removeprefix(NODE_LABEL_PREFIX)
     return lambda node: node.spec.labels.get(name, "")

@@ -22,8 +22,7 @@ from swarm.model.objects import Task, TaskStatus, revision_key
 from swarm.model.specs import ServiceSpec
 from swarm.plan.networks.names import NetworkChange
 from swarm.ports import threads
-from swarm.ports.storage.sqlite_damage import READ_ERRORS, check_tables, is_damage
-from swarm.ports.storage.sqlite_transaction import Transaction
+from swarm.ports.storage.sqlite_files import READ_ERRORS, Transaction, check_tables, is_damage
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")

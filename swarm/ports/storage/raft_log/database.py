@@ -36,8 +36,7 @@ from swarm.ports.storage.raft_log.tail import FILE_NAME as TAIL_NAME
 from swarm.ports.storage.raft_log.tail import take_over_tail
 from swarm.ports.storage.raft_log.wal import check_wal
 from swarm.ports.storage.seal import Sealer
-from swarm.ports.storage.sqlite_damage import READ_ERRORS, check_tables, is_damage
-from swarm.ports.storage.sqlite_transaction import Transaction
+from swarm.ports.storage.sqlite_files import READ_ERRORS, Transaction, check_tables, is_damage
 from swarm.raft.messages import HardState, Index, RaftSnapshot
 
 FILE_NAME = "log.db"

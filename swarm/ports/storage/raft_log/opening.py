@@ -20,7 +20,7 @@ from swarm.ports.storage.raft_log.rekey import seal_check
 from swarm.ports.storage.raft_log.snapshot_files import SnapshotFiles
 from swarm.ports.storage.raft_log.store import LogDamaged
 from swarm.ports.storage.seal import SealBroken, Sealer
-from swarm.ports.storage.sqlite_transaction import Transaction
+from swarm.ports.storage.sqlite_files import Transaction
 
 FORMAT_WITH_CHUNKS = 1
 FORMAT = 2

@@ -12,7 +12,7 @@ from pathlib import Path
 from swarm.ports.storage.raft_log.records import place_of
 from swarm.ports.storage.raft_log.refusals import damaged
 from swarm.ports.storage.seal import SealBroken, Sealer
-from swarm.ports.storage.sqlite_transaction import Transaction
+from swarm.ports.storage.sqlite_files import Transaction
 
 PIECE_ROWS = 64
 PIECE_BYTES = 1024 * 1024

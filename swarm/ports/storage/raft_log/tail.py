@@ -24,7 +24,7 @@ from swarm.ports.storage.raft_log.end import LogEnd, LogEndFile
 from swarm.ports.storage.raft_log.opening import FORMAT_WITH_TAIL, set_format
 from swarm.ports.storage.raft_log.records import SealedRow, insert_rows
 from swarm.ports.storage.raft_log.store import Gap
-from swarm.ports.storage.sqlite_transaction import Transaction
+from swarm.ports.storage.sqlite_files import Transaction
 
 FILE_NAME = "log.tail"
 BLOCK_BYTES = 4096

@@ -26,7 +26,7 @@ from attrs import frozen
 
 from swarm.ports.storage.raft_log.end import LogEnd
 from swarm.ports.storage.raft_log.refusals import damaged
-from swarm.ports.storage.sqlite_damage import READ_ERRORS
+from swarm.ports.storage.sqlite_files import READ_ERRORS
 
 HEADER_BYTES, FRAME_HEADER_BYTES = 32, 24
 SALT_BYTES_ALIKE = 6

@@ -1,4 +1,4 @@
-"""Tells a damaged file of SQLite from a disk that fails.
+"""What all files of SQLite need: transactions, and a way to tell damage from a disk that fails.
 
 SQLite's own check reads neither the file's header nor the names and types of columns. Damage there comes to light as
 "no such column", as a file that cannot be written, or as a message that is no UTF-8.
@@ -32,3 +32,31 @@ def check_tables(db: sqlite3.Connection, schema: str) -> None:
             if not set(model.execute(columns)) <= set(db.execute(columns)):
                 raise sqlite3.DatabaseError(f"its table {table} has other columns")
             db.execute(f"DELETE FROM {table} WHERE 0")  # needs the right to write, but no room on the disk
+
+
+class Transaction:
+    """Runs BEGIN, then COMMIT, or ROLLBACK after an exception. The caller gets the original exception.
+
+    The transaction is certainly over at the end of its block, even if the disk fails.
+    """
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self._db = db
+
+    def __enter__(self) -> sqlite3.Connection:
+        self._db.execute("BEGIN IMMEDIATE")
+        return self._db
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            try:
+                self._db.execute("COMMIT")
+                return
+            except sqlite3.Error:
+                self._roll_back()
+                raise
+        self._roll_back()
+
+    def _roll_back(self) -> None:
+        if self._db.in_transaction:  # SQLite may have rolled back itself, as on a full disk
+            self._db.execute("ROLLBACK")
