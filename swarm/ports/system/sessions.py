@@ -177,9 +177,11 @@ async def end_session(leader: ProcessId) -> None:
         while _members(leader.pid):  # noqa: ASYNC110 - nothing tells when a session is empty
             await trio.sleep(POLL_S)
         return
-    _signal(_members(leader.pid), signal.SIGKILL)
+    killed = _members(leader.pid)
+    _signal(killed, signal.SIGKILL)
     with trio.move_on_after(END_S):
-        await ended(leader)
+        for process in (leader, *killed):  # on a busy machine, the others may outlast the leader
+            await ended(process)
 
 
 def _members(session: int) -> list[ProcessId]:
