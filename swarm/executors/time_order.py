@@ -63,6 +63,8 @@ class TimeOrder:
         if source in self._running:
             self._running[source] = trio.current_time()
 
+    told = sent  # the released name
+
     def leave(self, source: Source) -> None:
         """Note that the source has no more old output."""
         if self._running.pop(source, None) is not None:
@@ -92,6 +94,8 @@ class Source:
     def sent(self) -> None:
         """Note that the item was sent, however long its reader took."""
         self._order.sent(self)
+
+    told = sent  # the released name
 
     def is_live(self) -> None:
         """Note that the source has ended, or that its further output is being written now. May be called again."""

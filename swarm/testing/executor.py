@@ -7,6 +7,7 @@ draw durations and failures, and a test can write them down. No threads, no real
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 
@@ -36,7 +37,6 @@ from swarm.testing.doubles.loads import Loads
 from swarm.testing.doubles.task_files import MemoryTaskFiles
 from swarm.testing.programs import SimulatedProgram
 from swarm.testing.tasks import Script as Script
-from swarm.testing.tasks import SimulatedOutput as SimulatedOutput
 from swarm.testing.tasks import SimulatedTask as SimulatedTask
 
 KIND = "process"
@@ -64,7 +64,7 @@ class SimulatedMachine:
     files: MemoryTaskFiles = field(factory=MemoryTaskFiles)
     """The secrets and configs of tasks."""
     bridges: Bridges = field(factory=Bridges)
-    loads: Loads = field(factory=Loads)
+    loads: Loads = field(factory=Loads, kw_only=True)
     kinds: set[str] = field(factory=set)
     """Runtimes of the tasks that the machine runs."""
     is_silent: bool = False
@@ -193,7 +193,7 @@ class SimulatedController:
         await _remove(self._machine, self._workload.task_id)
 
     def logs(self, options: LogOptions) -> SimulatedOutput:
-        return SimulatedOutput(self._known(), options)
+        return SimulatedOutput(self._machine, self._workload.task_id, options)
 
     async def run_program(self, program: Program) -> SimulatedProgram:
         """See `SimulatedProgram`. Its end is in the machine's history as `left`."""
@@ -245,6 +245,41 @@ class SimulatedController:
 def _has_check(workload: Workload) -> bool:
     health = getattr(workload.spec.task.runtime, "health", None)
     return health is not None and health.test[:1] != ("NONE",)
+
+
+class SimulatedOutput:
+    def __init__(self, machine: SimulatedMachine, task_id: TaskId, options: LogOptions) -> None:
+        self._task = machine.tasks.get(task_id)
+        self._options = options
+        lines = [line for line in self._task.lines if self._wants(line)] if self._task is not None else []
+        if options.since is not None:
+            lines = [line for line in lines if line.at >= options.since]
+        if options.tail is not None:
+            lines = lines[max(0, len(lines) - options.tail) :]
+        self._lines = deque(lines)
+        self._seen = len(self._task.lines) if self._task is not None else 0
+
+    def __aiter__(self) -> SimulatedOutput:
+        return self
+
+    async def __anext__(self) -> LogLine:
+        await trio.lowlevel.checkpoint()
+        while not self._lines:
+            task = self._task
+            if task is None or not self._options.follow:
+                raise StopAsyncIteration
+            self._lines += [line for line in task.lines[self._seen :] if self._wants(line)]
+            self._seen = len(task.lines)
+            if self._lines:
+                break
+            if task.started_at is not None:
+                await task.end()
+                raise StopAsyncIteration
+            await task.changed.wait()
+        return self._lines.popleft()
+
+    def _wants(self, line: LogLine) -> bool:
+        return line.stream in self._options.streams
 
 
 class SimulatedExecutor:

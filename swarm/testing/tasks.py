@@ -1,14 +1,13 @@
-"""A simulated task: the script that it follows, its state in virtual time, and its output."""
+"""A simulated task: the script that it follows, and its state in virtual time."""
 
 from __future__ import annotations
 
-from collections import deque
 from math import inf
 
 import trio
 from attrs import define, field, frozen
 
-from swarm.executors.base import Exit, LogLine, LogOptions, Workload
+from swarm.executors.base import Exit, LogLine, Workload
 from swarm.model.objects import TaskAddress
 
 
@@ -87,38 +86,3 @@ class SimulatedTask:
                 await changed.wait()
         if self.started_at is not None and self.leased_until < (inf if self.ends_at is None else self.ends_at):
             self.ends_at, self.exit = self.leased_until, Exit(137, "killed (SIGKILL)")
-
-
-class SimulatedOutput:
-    def __init__(self, task: SimulatedTask | None, options: LogOptions) -> None:
-        self._task = task
-        self._options = options
-        lines = [line for line in self._task.lines if self._wants(line)] if self._task is not None else []
-        if options.since is not None:
-            lines = [line for line in lines if line.at >= options.since]
-        if options.tail is not None:
-            lines = lines[max(0, len(lines) - options.tail) :]
-        self._lines = deque(lines)
-        self._seen = len(self._task.lines) if self._task is not None else 0
-
-    def __aiter__(self) -> SimulatedOutput:
-        return self
-
-    async def __anext__(self) -> LogLine:
-        await trio.lowlevel.checkpoint()
-        while not self._lines:
-            task = self._task
-            if task is None or not self._options.follow:
-                raise StopAsyncIteration
-            self._lines += [line for line in task.lines[self._seen :] if self._wants(line)]
-            self._seen = len(task.lines)
-            if self._lines:
-                break
-            if task.started_at is not None:
-                await task.end()
-                raise StopAsyncIteration
-            await task.changed.wait()
-        return self._lines.popleft()
-
-    def _wants(self, line: LogLine) -> bool:
-        return line.stream in self._options.streams

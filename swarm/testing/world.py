@@ -345,7 +345,7 @@ class Outcome:
     turns: int
     faults: dict[str, int]
     probes: dict[str, int]
-    runs: int = 1
+    told: int = 1
     """Number of times the story ran. `wall_s` covers all of them."""
 
 

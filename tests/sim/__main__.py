@@ -28,7 +28,7 @@ def main() -> int:
         if outcome.violations:
             print(setting.failure(outcome), flush=True)
         elif arguments.verbose:
-            text = f"{outcome.virtual_s:.0f} s in {outcome.wall_s / outcome.runs:.1f} s {outcome.hash}"
+            text = f"{outcome.virtual_s:.0f} s in {outcome.wall_s / outcome.told:.1f} s {outcome.hash}"
             print(f"ok seed {outcome.seed} {text}", flush=True)
 
     began = time.monotonic()

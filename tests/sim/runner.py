@@ -69,7 +69,7 @@ class Setting:
         if twice and not outcome.violations:
             again = self.run(seed)
             outcome.wall_s += again.wall_s
-            outcome.runs = 2
+            outcome.told = 2
             if again.hash != outcome.hash:
                 outcome.violations.append(f"run twice, the hashes differ: {outcome.hash} and {again.hash}")
         return outcome
@@ -104,7 +104,7 @@ class Totals:
     def add(self, outcome: Outcome) -> None:
         """One seed more; seeds are added in their order, as the hash is over all of them."""
         self.seeds += 1
-        self.virtual_s += outcome.virtual_s * outcome.runs
+        self.virtual_s += outcome.virtual_s * outcome.told
         self.busy_s += outcome.wall_s
         self.faults.update(outcome.faults)
         self.probes.update(outcome.probes)

@@ -67,6 +67,9 @@ class Observation:
     """What the engine says about it; None when it is gone."""
 
 
+Look = Observation  # the released name
+
+
 class DockerController:
     """The controller of one task; see `executors.base.Controller`."""
 

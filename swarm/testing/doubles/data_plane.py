@@ -32,10 +32,13 @@ class MemoryDataPlane:
     """Ports to reserve, and those of them that this node has."""
     reserved: frozenset[PortKey] = frozenset()
     forgotten: set[Target] = field(factory=set)
-    why_not: str = ""
-    problem: str = ""
     silent: set[str] = field(factory=set)
     """Addresses that accept no connections."""
+    why_not: str = ""
+    problem: str = ""
+
+    def is_possible(self) -> bool:
+        return not self.why_not
 
     async def try_out(self) -> None:
         await trio.lowlevel.checkpoint()

@@ -159,6 +159,8 @@ class MemoryTunnels:
         self.wire.on_change()
         return dict(self.devices)
 
+    look = inspect  # the released name
+
     async def open(self, me: NodeNumber, key: OwnKey, hosts: Collection[str]) -> None:
         await self._change()
         self.devices[device_of(key.generation)] = SeenDevice(key.public)

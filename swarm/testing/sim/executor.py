@@ -5,13 +5,14 @@ As in `disk.py`, any call that a run makes after its crash waits forever.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection, Mapping
 
 from swarm.executors.abilities import Balancing, Networking
 from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Workload
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
 from swarm.executors.programs import RunsPrograms
+from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.specs import NodeDescription
 from swarm.testing.sim.images import SharingExecutor
 from swarm.testing.sim.net import Life, guarded
@@ -77,12 +78,30 @@ class SimSharingExecutor(SimExecutor):
 class SimNetworkedExecutor(SimExecutor):
     """An executor whose tasks can use the cluster's networks."""
 
-    connect = guarded(Networking.connect)
-    disconnect = guarded(Networking.disconnect)
-    connected = guarded(Networking.connected)
+    def __init__(self, inner: Executor, networking: Networking, life: Life) -> None:
+        super().__init__(inner, life)
+        self._networking = networking
+
+    async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
+        await self._life.check()
+        await self._networking.connect(place, peers)
+
+    async def disconnect(self, number: int) -> None:
+        await self._life.check()
+        await self._networking.disconnect(number)
+
+    async def connected(self) -> frozenset[int]:
+        await self._life.check()
+        return await self._networking.connected()
 
 
 class SimBalancingExecutor(SimNetworkedExecutor):
     """One on whose networks services can have an address of their own."""
 
-    balance = guarded(Balancing.balance)
+    def __init__(self, inner: Executor, networking: Networking, balancing: Balancing, life: Life) -> None:
+        super().__init__(inner, networking, life)
+        self._balancing = balancing
+
+    async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
+        await self._life.check()
+        await self._balancing.balance(place, services)

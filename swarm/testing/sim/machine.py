@@ -99,7 +99,7 @@ class SimMachine:
     docker: SimDockerSocket = field(factory=SimDockerSocket)
     http: SimDockerSocket = field(factory=SimDockerSocket)
     """The port of `swarm up --http`."""
-    images: dict[str, dict[str, Any]] = field(factory=dict)
+    images: dict[str, dict[str, Any]] = field(factory=dict, kw_only=True)
     """The images in its engine, by digest (`testing/sim/images.py`)."""
     facts: MachineFacts = MachineFacts()
     """What it measures for `swarm doctor`."""

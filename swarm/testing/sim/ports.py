@@ -139,8 +139,9 @@ class SimPorts:
 
     def _of_this_run(self, executor: Executor) -> Executor:
         if isinstance(executor, Networking):
-            kind = SimBalancingExecutor if isinstance(executor, Balancing) else SimNetworkedExecutor
-            return kind(executor, self.life)
+            if isinstance(executor, Balancing):
+                return SimBalancingExecutor(executor, executor, executor, self.life)
+            return SimNetworkedExecutor(executor, executor, self.life)
         if isinstance(executor, SharingExecutor):
             return SimSharingExecutor(executor, self.life)
         return SimExecutor(executor, self.life)

@@ -1,0 +1,46 @@
+"""Classes, functions and methods of the test kit and the executors can be called as in the release 74876c1b.
+
+`released_calls.txt` has a line for each module. A parameter with `=` has a default. Two constructors that only their own
+executor calls stand there without parameters.
+"""
+
+from __future__ import annotations
+
+import inspect
+from importlib import import_module
+from operator import attrgetter
+from pathlib import Path
+
+LISTED = (Path(__file__).parents[1] / "testdata" / "released_calls.txt").read_text().splitlines()
+GATHERING = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+
+
+def is_called_so(function, released):
+    """New parameters have defaults and take no old one's place."""
+    now = inspect.signature(function).parameters.values()
+    if {one.kind for one in now} >= set(GATHERING):
+        return True
+    names = [name.rstrip("=") for name in released]
+    needed = {one.name for one in now if one.default is one.empty and one.kind not in GATHERING}
+    in_order = [one.name for one in now if one.name in names or one.kind is not one.KEYWORD_ONLY]
+    return in_order[: len(names)] == names and needed <= set(released)
+
+
+def test_released_calls_still_fit():
+    broken = []
+    for line in LISTED:
+        module, _, entries = line.partition(": ")
+        for entry in entries.split():
+            name, is_callable, parameters = entry.removesuffix(")").partition("(")
+            found = attrgetter(name)(import_module(module))
+            if is_callable and not is_called_so(found, [one for one in parameters.split(",") if one]):
+                broken.append(f"{module}.{entry}")
+    assert broken == []
+
+
+def test_a_call_that_no_longer_fits_is_noticed():
+    assert is_called_so(lambda a, b=1, c=2, *, d=3: None, ["a", "b="])
+    assert not is_called_so(lambda a, c=2, b=1: None, ["a", "b="])
+    assert not is_called_so(lambda a, b: None, ["a", "b="])
+    assert not is_called_so(lambda a, b: None, ["a"])
+    assert not is_called_so(lambda a: None, ["a", "b="])
