@@ -24,7 +24,30 @@ def test_every_plant_still_has_a_place_to_be_planted_in(name: str) -> None:
 
 
 SEEDS = [str(number) for number in range(1, 11)]
-QUICK = (*STORIES, "acknowledged-before-durable", "follower-skips-an-entry", "status-goes-back")
+LONG = {
+    "any-slot-will-do",
+    "comes-back-without-asking-all",
+    "copy-starts-before-the-lease-ends",
+    "data-key-forgotten-early",
+    "idle-tasks-go-at-once",
+    "lost-node-has-no-data",
+    "missed-runs-are-caught-up",
+    "new-leader-lowers-at-once",
+    "new-leader-starts-nothing",
+    "new-leader-trusts-silence",
+    "new-lock-not-followed",
+    "next-node-does-not-wait",
+    "old-key-withdrawn-early",
+    "old-records-are-believed",
+    "returned-data-are-not-kept",
+    "root-dropped-too-early",
+    "set-back-clock-repeats",
+    "silence-counts-as-idle",
+    "tunnels-end-with-a-restart",
+    "votes-twice",
+}
+"""Stories that take two seconds of a processor or more, 110 together."""
+QUICK = (*sorted(STORIES.keys() - LONG), "acknowledged-before-durable", "follower-skips-an-entry", "status-goes-back")
 
 
 @pytest.mark.parametrize("name", QUICK)
