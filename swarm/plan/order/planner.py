@@ -72,7 +72,7 @@ class OrderPlanner:
                 name = service.spec.name.casefold()
                 found = {id for id, names in memory.names.items() if name in names} if memory.names else set()
                 return found | {service.id} if service.spec.after or service.id in memory.names else found
-            case Node() if memory.ids and event.alters(Node, lambda node: (node.status.state, node.description.silent)):
+            case Node() if memory.ids and event.alters(Node, _presence):
                 return tuple(memory.ids)
         return ()
 
@@ -101,6 +101,10 @@ class OrderPlanner:
 
 def _states(task: Task) -> object:
     return task.status.state, task.desired
+
+
+def _presence(node: Node) -> object:
+    return node.status.state, node.description.silent, node.spec.availability
 
 
 def _release(service: Service, memory: Watched, conditions: Conditions) -> Iterable[Advance]:

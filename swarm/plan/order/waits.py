@@ -13,6 +13,7 @@ from attrs import define, field, frozen
 
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.objects import NEVER, Service, Task
+from swarm.model.runs import Run, RunState
 from swarm.model.specs import Dependency, Replicated, ServiceSpec, StartCondition
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
@@ -87,11 +88,18 @@ class Conditions:
         if not is_job(service.spec):
             return Hindrance(f"{name}: it is no job, and never completes")
         run = verdict_of(self.view, service)
-        if run.has_completed:
+        # The record of the run knows what its tasks do not show: that it gave up on a node, or completed on removed ones.
+        noted = next((one for one in service.runs if one.number == service.job_iteration + 1), Run(0))
+        if noted.state is RunState.FAILED and service.spec.schedule is not None and not run.failure:
+            return Hindrance(f"{name}: run {noted.number} failed", f"{name} failed: {noted.note}")
+        if run.has_completed or (noted.state is RunState.COMPLETED and not self._has_tasks(service)):
             return self.hindrance_of(service.spec)
         return Hindrance(
             f"{name}: {run.done} of {max(1, run.total)} completed", run.failure and f"{name} {run.failure}"
         )
+
+    def _has_tasks(self, job: Service) -> bool:
+        return any(task.job_iteration == job.job_iteration for task in self.view.tasks_of_service(job.id))
 
     def _wanted(self, service: Service) -> int:
         mode = service.spec.mode

@@ -13,6 +13,7 @@ from swarm.model.reasons import ReasonCode
 from swarm.model.specs import Global, Replicated, ReplicatedJob
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
+from swarm.plan.runs.verdict import verdict_of
 
 FAILING_S = 60.0
 """Seconds within which a second failure in one slot means that a service keeps failing."""
@@ -46,7 +47,9 @@ def service_counts(view: StoreView, service: Service) -> ServiceCounts:
     elif isinstance(mode, ReplicatedJob):
         wanted = min(mode.max_concurrent, max(0, mode.total_completions - completed))
     else:
-        wanted = sum(1 for task in present if task.is_live and task.status.state < TaskState.COMPLETE)
+        unfinished = [task for task in present if task.is_live and task.status.state < TaskState.COMPLETE]
+        left_out = set(verdict_of(view, service).left_out) if unfinished else ()
+        wanted = sum(task.node_id not in left_out for task in unfinished)
     return ServiceCounts(_running(view, present), wanted, completed)
 
 

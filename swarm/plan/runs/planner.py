@@ -13,10 +13,10 @@ from attrs import define, evolve, field
 
 from swarm.model.changes import Update
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, ServiceId
-from swarm.model.objects import NEVER, Service, Task
+from swarm.model.ids import Ids, Instant, NodeId, ServiceId
+from swarm.model.objects import NEVER, Node, Service, Task
 from swarm.model.runs import Run, RunState
-from swarm.model.specs import Overlap, Schedule
+from swarm.model.specs import GlobalJob, Overlap, Schedule
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
@@ -39,6 +39,8 @@ class Counted:
     left: dict[ServiceId, int] = field(factory=dict)
     """Tasks of a job that have to end before its present run can be over. Others count as one."""
     aside: frozenset[str] = frozenset()
+    on_nodes: set[ServiceId] = field(factory=set)
+    """Global jobs with a run that goes on. It may be over when a node is lost or paused."""
 
 
 class RunsPlanner:
@@ -53,8 +55,10 @@ class RunsPlanner:
         return Counted(aside=frozenset(aside)), [service.id for service in view.services() if is_job(service.spec)]
 
     def dirty(self, event: Event, memory: Counted) -> Iterable[str]:
-        """Jobs that were declared or changed, and those of which a task has ended."""
+        """Jobs that were declared or changed, those of which a task has ended, and those that may have lost a node."""
         after = event.after
+        if isinstance(after, Node):
+            return sorted(memory.on_nodes) if memory.on_nodes and event.alters(Node, _presence) else ()
         if isinstance(after, Task):
             if after.job_iteration is None or after.status.state < TaskState.COMPLETE:
                 return ()
@@ -74,11 +78,14 @@ class RunsPlanner:
         for key in map(ServiceId, keys):
             service = view.service(key)
             memory.left.pop(key, None)
+            memory.on_nodes.discard(key)
             if service is None or key in memory.aside or not is_job(service.spec):
                 continue
             with about(key):
-                changed = history.begin_waiting(_noted(view, service, memory, now), now)
-                schedule = service.spec.schedule
+                changed, schedule = _noted(view, service, memory, now), service.spec.schedule
+                if schedule is not None and schedule.is_paused:  # no next run would end the wait for lost nodes
+                    changed = _without_lost(view, changed, now)
+                changed = history.begin_waiting(changed, now)
                 if schedule is not None and not schedule.is_paused:
                     changed, next_at = _started(view, changed, schedule, now)
                     if next_at is not None:
@@ -86,6 +93,10 @@ class RunsPlanner:
             if changed != service:
                 groups.append((Update(changed),))
         return Plan(memory, tuple(groups), wake)
+
+
+def _presence(node: Node) -> object:
+    return node.status.state is NodeState.DOWN, node.spec.availability
 
 
 def _noted(view: StoreView, service: Service, memory: Counted, now: Instant) -> Service:
@@ -100,25 +111,33 @@ def _noted(view: StoreView, service: Service, memory: Counted, now: Instant) -> 
         if run.state is RunState.RUNNING:
             verdict = verdict_of(view, service, run.number - 1)
             if verdict.left:
-                memory.left[service.id] = min(verdict.left, memory.left.get(service.id, verdict.left))
+                left = verdict.left - len(verdict.away)
+                memory.left[service.id] = min(left, memory.left.get(service.id, left))
+                if isinstance(service.spec.mode, GlobalJob):
+                    memory.on_nodes.add(service.id)
             else:
                 run = history.ended(run, verdict, now)
+                if verdict.left_out and not run.note:
+                    run = evolve(run, note=_away_text(view, verdict.left_out))
         runs.append(run)
     return history.with_runs(service, runs)
 
 
 def _without_lost(view: StoreView, service: Service, now: Instant) -> Service:
-    """The service when another run is to begin: those that go on only on lost or paused nodes end."""
+    """The service when another run is to begin, or none will: those that go on only on lost or paused nodes end."""
     runs: list[Run] = []
     for run in service.runs:
         verdict = verdict_of(view, service, run.number - 1) if run.state is RunState.RUNNING else None
         if verdict is not None and 0 < verdict.left <= len(verdict.away):
-            names = ", ".join([node_name(view, id) for id in verdict.away])
-            is_lost = any(node.status.state is NodeState.DOWN for node in map(view.node, verdict.away) if node)
-            note = f"node {names} was {'lost' if is_lost else 'paused'} meanwhile"
-            run = evolve(run, state=RunState.FAILED, ended_at=now, note=note)
+            run = evolve(run, state=RunState.FAILED, ended_at=now, note=_away_text(view, verdict.away))
         runs.append(run)
     return history.with_runs(service, runs)
+
+
+def _away_text(view: StoreView, nodes: Collection[NodeId]) -> str:
+    names = ", ".join([node_name(view, id) for id in nodes])
+    is_lost = any(node.status.state is NodeState.DOWN for node in map(view.node, nodes) if node)
+    return f"node {names} was {'lost' if is_lost else 'paused'} meanwhile"
 
 
 def _started(view: StoreView, service: Service, schedule: Schedule, now: Instant) -> tuple[Service, Instant | None]:

@@ -31,6 +31,9 @@ class RunVerdict:
     """The first task that made one of them fail."""
     last_end: Instant = NEVER
     """When the last of its tasks ended that have."""
+    left_out: tuple[NodeId, ...] = ()
+    """Nodes that would be `away`, and do not count: a job without a schedule has no next run until which it could wait. They
+    count again when they are back, as new nodes do."""
 
     @property
     def left(self) -> int:
@@ -69,10 +72,13 @@ def verdict_of(view: StoreView, service: Service, iteration: int | None = None) 
             node = view.node(tasks[0].node_id) if is_global else None
             if node is not None and _is_away(node, tasks):
                 away.append(node.id)
+    left_out = list[NodeId]()
+    if service.spec.schedule is None and done + active + lost > len(away):  # a run on no node has done nothing
+        left_out, away, active = away, [], active - len(away)
     # A job on every node has as many parts as it got tasks, and one at least: they are made together.
     mode = service.spec.mode
     total = mode.total_completions if isinstance(mode, ReplicatedJob) else max(1, done + active + lost)
-    return RunVerdict(done, total, lost, tuple(away), failed, last_end)
+    return RunVerdict(done, total, lost, tuple(away), failed, last_end, tuple(left_out))
 
 
 def _is_away(node: Node, tasks: Iterable[Task]) -> bool:
