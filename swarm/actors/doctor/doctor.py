@@ -25,8 +25,9 @@ from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.store.messages import ProposeChanges
 from swarm.model.addresses.mesh import TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import VXLAN_PORT
+from swarm.model.driver_volumes import DriverVolume
 from swarm.model.ids import NodeId, NodeNumber
-from swarm.model.objects import Node
+from swarm.model.objects import Node, Volume
 from swarm.model.states import Role
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
@@ -34,6 +35,7 @@ from swarm.plan.doctor.cluster import MemberState, cluster_findings
 from swarm.plan.doctor.facts import Answer, Check, Finding, Partner, WayFacts
 from swarm.plan.doctor.node_findings import Examined, Norm, node_findings, usual_clock_s, with_locked
 from swarm.plan.doctor.pairs import WHOLE_MAX, count_all, pairs
+from swarm.plan.doctor.volume_findings import volume_findings, wait_findings
 from swarm.plan.doctor.ways import manager_findings, way_findings
 from swarm.plan.doctor.words import DISK_LOAD
 from swarm.plan.networks.directory import address_of
@@ -93,6 +95,7 @@ class Doctor(OperatorsActor):
         findings = await self._judge(view, examined, ways, is_whole=one is None)
         used = await used_services(self._manager, view, examined, self._entropy.new(), images=request.images)
         findings += used.findings
+        findings += await self._judge_volumes(view)
         write_s = 0.0
         if one is None:
             write_s, problems = await self._try_log()
@@ -168,6 +171,23 @@ class Doctor(OperatorsActor):
                 await trio.lowlevel.checkpoint()
         for count, each in enumerate(examined, 1):
             found += node_findings(each, norm)
+            if count % SLICE == 0:
+                await trio.lowlevel.checkpoint()
+        return found
+
+    async def _judge_volumes(self, view: StoreView) -> list[Finding]:
+        """What fails for volumes, then the tasks that wait for others. Both may change during the pauses."""
+        found: list[Finding] = []
+        troubled: set[str] = set()
+        volumes: list[Volume | DriverVolume] = [*view.volumes.all(), *view.volumes.of_drivers.all()]
+        for count, volume in enumerate(volumes, 1):
+            if own := volume_findings(view, volume):
+                found += own
+                troubled.add(volume.id)
+            if count % SLICE == 0:
+                await trio.lowlevel.checkpoint()
+        for count, service in enumerate(list(view.services()), 1):
+            found += wait_findings(view, service, troubled, self._clock.now())
             if count % SLICE == 0:
                 await trio.lowlevel.checkpoint()
         return found

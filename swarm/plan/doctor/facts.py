@@ -43,6 +43,7 @@ class Check(StrEnum):
     NAME = "name"
     IMAGE = "image"
     LOG = "log"
+    VOLUME = "volume"
 
 
 @frozen

@@ -1,0 +1,47 @@
+"""`swarm doctor` in a simulated cluster whose driver refuses a volume."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+import trio
+
+from swarm.csi.errors import CallError
+from swarm.model.specs import DriverVolumeSpec
+from swarm.testing.world import World, run_world
+from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from tests.actors.doctor.test_doctor import examine
+from tests.sim.plants.drivers import DRIVER, Storage, database
+
+
+class Refusing(Storage):
+    refused = ""
+
+    def do(self, machine: str, name: str, asked: Mapping[str, Any]) -> dict[str, Any]:
+        if name == self.refused:
+            raise CallError("RESOURCE_EXHAUSTED", "volume limit exceeded")
+        return super().do(machine, name, asked)
+
+
+@pytest.mark.parametrize("call", ["CreateVolume", "ControllerPublishVolume", "NodeStageVolume", "NodePublishVolume"])
+def test_all_is_not_well_while_a_driver_refuses_a_volume(call: str) -> None:
+    async def story(world: World) -> None:
+        storage = Refusing(world)
+        storage.is_calm, storage.refused = True, call
+        await world.boot(managers=1, workers=1)
+        await world.ask("m1", CreateDriverVolume(DriverVolumeSpec("data", DRIVER)))
+        await world.ask("m1", CreateService(database("1", "data")))
+        await trio.sleep(45)
+        (finding,) = (await examine(world, "m1")).findings
+        assert (finding.check, finding.is_suggestion) == ("volume", False)
+        assert "disk says RESOURCE_EXHAUSTED: volume limit exceeded" in finding.text
+        (node,) = finding.peers
+        assert [one.check for one in (await examine(world, "m1", node)).findings] == ["volume"]
+        storage.refused = ""
+        await world.converge(within_s=400)
+        assert (await examine(world, "m1")).findings == ()
+
+    assert run_world("doctor and a driver", story).violations == []
