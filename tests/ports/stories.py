@@ -10,7 +10,7 @@ OPENING = """
 import subprocess, trio
 from swarm.ports.packets.data_plane import MeshPlace
 from swarm.plan.mesh.content import Map
-from swarm.ports.packets.system_plane import THOROUGH_LOOKS, SystemDataPlane
+from swarm.ports.packets.system_plane import THOROUGH_EVERY, SystemDataPlane
 
 PLACE = MeshPlace(1, {1: "198.18.0.1", 2: "198.18.0.2"})
 
@@ -18,7 +18,7 @@ def run(command):
     return subprocess.run(command.split(), check=True, capture_output=True, text=True).stdout
 
 async def is_whole(plane):
-    return all([await plane.is_whole() for _ in range(THOROUGH_LOOKS)])
+    return all([await plane.is_whole() for _ in range(THOROUGH_EVERY)])
 
 async def story():
     BEFORE
