@@ -83,16 +83,26 @@ def _is_for_volume(spec: ServiceSpec, task: Task) -> bool:
 
 
 def _is_explained(view: StoreView, spec: ServiceSpec, task: Task, troubled: Collection[str]) -> bool:
-    owner = owner_of(spec, task.slot, task.node_id)
-    made = [view.volumes.of_drivers.meant(source, owner) for source in driver_volumes(spec)]
     local = [view.volumes.named(name) for name in volume_names(spec, task.service_id, task.slot)]
-    return any(one.id in troubled for one in made if one) or any(
-        one.move or one.copies.recovery for one in local if one
-    )
+    is_on_its_way = any(one.move or one.copies.recovery for one in local if one)
+    return is_on_its_way or any(one.id in troubled for one in _of_drivers(view, spec, task))
+
+
+def _of_drivers(view: StoreView, spec: ServiceSpec, task: Task) -> list[DriverVolume]:
+    owner = owner_of(spec, task.slot, task.node_id)
+    return [one for source in driver_volumes(spec) if (one := view.volumes.of_drivers.meant(source, owner))]
+
+
+def _silent_driver(view: StoreView, spec: ServiceSpec, task: Task) -> str:
+    """Why a driver that the task needs does not work on its node; empty if all do."""
+    node, needed = view.node(task.node_id), {one.spec.driver for one in _of_drivers(view, spec, task)}
+    silent = [] if node is None else [one for one in node.description.drivers if one.problem and one.name in needed]
+    return f"driver {silent[0].name} on {node_name(view, task.node_id)}: {silent[0].problem}" if silent else ""
 
 
 def _wait_finding(view: StoreView, service: Service, spec: ServiceSpec, task: Task, now: Instant) -> Finding:
-    why, advice = task.status.error, ""
+    silent = _silent_driver(view, spec, task)
+    why, advice = "; ".join(filter(None, (task.status.error, silent))), ""
     nodes: Iterable[NodeId] = [task.node_id]
     if not task.node_id:
         ((_, stay),) = by_stay(view, service, spec, [task], {})
@@ -101,7 +111,7 @@ def _wait_finding(view: StoreView, service: Service, spec: ServiceSpec, task: Ta
             why, advice = loss.text, loss.advice
     name = service.spec.name
     text = f"{name}.{spec.part(task.slot, node_name(view, task.node_id))} waits: {shortened(why)}"
-    may_pass = not advice and now - task.created_at < WAIT_S
+    may_pass = not (advice or silent) and now - task.created_at < WAIT_S
     remedy = f"swarm svc why {typed(name)}"
     return Finding(Check.VOLUME, text, remedy, peers=_names(view, nodes), is_suggestion=may_pass)
 

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId
-from swarm.model.states import Availability, MoveStep
+from swarm.model.states import Availability, MoveStep, TaskState
 from swarm.plan.copies.loss import recovered, set_aside
 from swarm.plan.doctor.facts import Finding
 from swarm.plan.doctor.volume_findings import WAIT_S, volume_findings, wait_findings
@@ -42,7 +42,6 @@ def on_w1() -> CopyingWorld:
     ("node", "volume", "source", "text"),
     [
         ({"driver": ""}, {}, "data", "no node has the driver disk"),
-        ({"problem": "it does not answer"}, {}, "data", "no node has the driver disk: on w1, it does not answer"),
         ({}, {"availability": Availability.PAUSE}, "data", "volume data is paused"),
         ({}, {}, "other", "there is no volume other"),
         ({}, {}, "group:pg", "there is no volume in group pg"),
@@ -58,6 +57,19 @@ def test_a_volume_that_no_node_can_have(node: dict, volume: dict, source: str, t
     (finding,) = findings(world)
     assert finding.text.startswith(f"db.1 waits: {text}")
     assert (finding.remedy, finding.is_suggestion) == ("swarm svc why db", False)
+
+
+def test_a_driver_that_answers_no_longer() -> None:
+    """Its node still gets the task, and says what the managers know of the volume."""
+    world = drivers.World()
+    world.add_node("w1", problem="it says UNAVAILABLE")
+    world.make()
+    world.create(drivers.database())
+    world.run()
+    world.report(world.live("db")[0].id, TaskState.PREPARING, error="volume data is made with its first task")
+    assert problems(world) == [
+        "db.1 waits: volume data is made with its first task; driver disk on w1: it says UNAVAILABLE"
+    ]
 
 
 @pytest.mark.parametrize("call", ["CreateVolume", "ControllerPublishVolume", "ControllerUnpublishVolume"])
