@@ -14,7 +14,7 @@ kept as it is by the file system, if that can share the blocks of two files (XFS
 
 The format: lines of JSON, one for each file, directory or link, in an order in which each can be made. After that of a file come
 its blocks, with a line for each row of them. Further names of a file come last. What has no line in a pass is removed. Spaces
-before a line say that the sender still reads.
+before a line say that the sender still reads. A receiver that has named its room may get a refusal instead (`tree_room.py`).
 """
 
 from __future__ import annotations
@@ -55,6 +55,20 @@ _ZEROS = digest_of(bytes(BLOCK_BYTES))
 
 class CopyBroken(Exception):
     """The stream ended early, or is not based on what is here."""
+
+
+class NoRoom(CopyBroken):
+    """The sender has not begun the pass, since it does not fit."""
+
+    def __init__(self, size_bytes: int) -> None:
+        super().__init__("there is no room for the data")
+        self.size_bytes = size_bytes
+        """What the files take on the sender's disk."""
+
+
+def refusal(size_bytes: int) -> bytes:
+    """What is sent in place of a pass that does not fit."""
+    return _line({"needs": size_bytes})
 
 
 @frozen
@@ -280,6 +294,8 @@ class Receiver:
 
     def _take(self, entry: dict[str, Any]) -> None:
         if not self._next:
+            if "needs" in entry:
+                raise NoRoom(entry["needs"])
             if entry["base"] not in (0, self.number):
                 raise CopyBroken("the other node sends changes of another copy")
             self._next, self.number = entry["number"], 0

@@ -1,7 +1,7 @@
 """Makes copies of volumes on another node, each of one moment: `GET /copies/TICKET?volume=NAME&have=N` over mutual TLS.
 
     ?origins=1             by volume, what tells it from another one of its name; refused if one is missing
-    ?volume=NAME&have=N    a pass, as `ports/storage/tree_copy.py` writes it, while programs write
+    ?volume=NAME&have=N    a pass, as `ports/storage/tree_copy.py` writes it, while programs write; `room` as in `volume_data.py`
     ?hold=1                pauses the containers, keeps what has changed in all of the volumes, and lets the containers go on
     ?volume=NAME&held=1    what was kept
 
@@ -25,14 +25,24 @@ from attrs import define, field
 from swarm.actors.images.transfer.client import PAUSED
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine, message_of
 from swarm.actors.images.transfer.peers import Dial
-from swarm.actors.images.transfer.volume_data import REFUSED, asked, place_of, receive, source_of
+from swarm.actors.images.transfer.volume_data import (
+    REFUSED,
+    asked,
+    no_room,
+    place_of,
+    receive,
+    room_query,
+    source_of,
+    within_room,
+)
 from swarm.http.client import read
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.ports import threads
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk, kept_copies
 from swarm.ports.storage.kept_copies import Held
-from swarm.ports.storage.tree_copy import CopyBroken, Receiver, Sender
+from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Receiver, Sender
+from swarm.ports.storage.tree_room import room_of
 from swarm.runtime.scope import to_the_end
 from swarm.wire.addresses import split_address
 
@@ -124,7 +134,8 @@ class MomentCopies:
         if name not in given.senders:
             return Refusal(404, f"volume {name} is not copied")
         if not request.value("held"):
-            return Response(200, (), self._parts(given.senders[name].parts(int(request.value("have", "0")))))
+            parts = given.senders[name].parts(int(request.value("have", "0")))
+            return Response(200, (), self._parts(within_room(request, given.senders[name], parts)))
         held = given.held.pop(name, None)
         return Refusal(409, "it was not kept") if held is None else Response(200, (), self._parts(held.parts()))
 
@@ -214,7 +225,7 @@ class MomentCopies:
         for _ in range(PASSES_MAX):
             began = trio.current_time()
             for name, receiver in receivers.items():
-                await self._pass(order, receiver, volume=name, have=receiver.number)
+                await self._pass_with_room(order, name, receiver)
             if trio.current_time() - began <= SHORT_S:
                 break
         held = await self._ask(order, hold=1)
@@ -240,6 +251,13 @@ class MomentCopies:
             receiver = Receiver(part, number)
             self._taken[name] = order["ticket"], receiver
         return receiver
+
+    async def _pass_with_room(self, order: Mapping[str, Any], name: str, receiver: Receiver) -> None:
+        room = await threads.run_sync(room_of, receiver)
+        try:
+            await self._pass(order, receiver, volume=name, have=receiver.number, **room_query(room))
+        except NoRoom as refused:
+            raise no_room(name, receiver, room, refused, "the copy goes on") from None
 
     async def _pass(self, order: Mapping[str, Any], receiver: Receiver, **query: object) -> None:
         async with asked(self._dial, order["source"], _target(order, query)) as (answer, patience):

@@ -5,6 +5,8 @@
     404  the volume is not here any more
     409  a container writes to the volume, and the last pass must wait for its end
 
+With `room=BYTES`, a pass that cannot fit is not begun: see `ports/storage/tree_room.py`. Older nodes neither send nor read it.
+
 Files are read and written where the engine says that the volume is. So the daemon has to run as root, beside the engine.
 A target's volume changes only when the last pass is whole: see `ports/storage/arrivals.py`.
 """
@@ -14,7 +16,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import defaultdict
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -30,7 +32,8 @@ from swarm.http.values import Answer, HttpRequest, Refusal, Response, header
 from swarm.model.states import MoveStep
 from swarm.ports import threads
 from swarm.ports.storage import arrivals, disk, kept_copies
-from swarm.ports.storage.tree_copy import CopyBroken, Receiver, Sender
+from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Receiver, Sender
+from swarm.ports.storage.tree_room import Room, if_it_fits, room_of
 
 log = logging.getLogger("swarm.volumes")
 
@@ -104,14 +107,14 @@ class VolumeCopies:
         if is_last and (users := await self._engine.volume_users(name)):
             return Refusal(409, f"{', '.join(users)} still writes to volume {name}")
         place = (("Place", disk.identity(str(given.sender.root))),)
-        return Response(200, place, self._parts(given, int(request.value("have", "0")), is_last))
+        parts = given.sender.parts(int(request.value("have", "0")), is_at_rest=is_last)
+        return Response(200, place, self._parts(given, within_room(request, given.sender, parts), is_last))
 
     async def _source(self, name: str) -> Path:
         advice = f"`swarm volume update {name} --home NODE` ends the move and names the node that has the data"
         return await source_of(self._engine, name, f"{advice}, or where the service starts without them")
 
-    async def _parts(self, given: Given, have: int, is_last: bool) -> AsyncGenerator[bytes, None]:
-        parts = given.sender.parts(have, is_at_rest=is_last)
+    async def _parts(self, given: Given, parts: Iterator[bytes], is_last: bool) -> AsyncGenerator[bytes, None]:
         while (part := await threads.run_sync(next, parts, b"", limiter=self._busy)) != b"":
             if not disk.is_directory(str(given.sender.root)):  # a pass leaves out what vanishes, and would end as whole
                 raise FileNotFoundError(f"{given.sender.root} was deleted while it moved")
@@ -135,12 +138,34 @@ class VolumeCopies:
         return found
 
     async def _take(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        name, is_last = order["volume"], order["step"] == MoveStep.LAST.value
-        ticket, receiver = self._taken.get(name, ("", None))
-        if receiver is not None and (ticket != order["ticket"] or not disk.is_directory(str(receiver.root))):
-            receiver = None
-        have = 0 if receiver is None else receiver.number
-        target = f"{PREFIX}{quote(name, safe='')}?{urlencode({'ticket': order['ticket'], 'have': have, 'last': int(is_last)})}"
+        """One pass. The last one does not ask whether it fits, since the service waits."""
+        name = order["volume"]
+        if order["step"] == MoveStep.LAST.value:
+            return await self._pass(order, None)
+        if self._receiver(order) is None:
+            # The volume is made here only once the source has answered, so its disk is not known yet.
+            with suppress(NoRoom):
+                return await self._pass(order, Room())
+        receiver = self._receiver(order)
+        if receiver is None:
+            raise CopyBroken(f"volume {name} was deleted here while it moved")
+        room = await threads.run_sync(room_of, receiver)
+        try:
+            return await self._pass(order, room)
+        except NoRoom as refused:
+            advice = f"the move goes on; or run `swarm volume move {name} NODE` for another node"
+            raise no_room(name, receiver, room, refused, advice) from None
+
+    def _receiver(self, order: Mapping[str, Any]) -> Receiver | None:
+        """That of this move's earlier passes."""
+        ticket, receiver = self._taken.get(order["volume"], ("", None))
+        is_there = receiver is not None and ticket == order["ticket"] and disk.is_directory(str(receiver.root))
+        return receiver if is_there else None
+
+    async def _pass(self, order: Mapping[str, Any], room: Room | None) -> dict[str, Any]:
+        name, is_last, receiver = order["volume"], order["step"] == MoveStep.LAST.value, self._receiver(order)
+        query = {"ticket": order["ticket"], "have": 0 if receiver is None else receiver.number, "last": int(is_last)}
+        target = f"{PREFIX}{quote(name, safe='')}?{urlencode(query | room_query(room))}"
         async with asked(self._dial, order["source"], target) as (answer, patience):
             if answer.status != 200:
                 text = message_of(await read(answer), REFUSED)
@@ -202,6 +227,29 @@ def seen(name: str, place: Path) -> Path:
     if not disk.is_directory(str(place)):
         raise CopyBroken(f"this daemon cannot see the files of volume {name}: it has to run as root, beside the engine")
     return place
+
+
+def room_query(room: Room | None) -> dict[str, int]:
+    """What a request for a pass says of the receiver's room."""
+    return {} if room is None else {"room": room.size_bytes}
+
+
+def within_room(request: HttpRequest, sender: Sender, parts: Iterator[bytes]) -> Iterator[bytes]:
+    """The parts of a pass, unless the request names a room in which they cannot fit."""
+    room = request.value("room")
+    return if_it_fits(sender.root, int(room), parts) if room else parts
+
+
+def no_room(name: str, receiver: Receiver, room: Room | None, refused: NoRoom, advice: str) -> CopyBroken:
+    """The error for a pass that does not fit."""
+    from swarm.plan.wording import size  # it imports all specs, which this process does not need otherwise
+
+    room = room or Room()
+    needed, free = size(refused.size_bytes - room.held_bytes), size(room.free_bytes)
+    return CopyBroken(
+        f"no room in {receiver.root.parent}: volume {name} needs up to {needed}, and {free} are free; make room on "
+        f"the node that gets it, and {advice}"
+    )
 
 
 @asynccontextmanager
