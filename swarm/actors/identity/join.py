@@ -80,7 +80,7 @@ class AnonymousDialler:
         self.net.set_credentials(Credentials(b"", b"", root_pem) if root_pem else None)
 
     async def dial(self, address: str, *, timeout_s: float) -> Link:
-        """A link without a certificate."""
+        """A link without a certificate. `DialError` says what is wrong and what to do."""
         return await self.links.dial(address, anonymous=True, timeout_s=timeout_s)
 
 

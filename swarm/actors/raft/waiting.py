@@ -39,7 +39,8 @@ class WaitingProposals:
         return len(self._by_index)
 
     def add(self, index: Index, term: Term, later: Later[Any], *, with_index: bool = True) -> None:
-        """Answer `later` once the entry at `index` is committed and has been passed to the store."""
+        """Answer `later` once the entry at `index` is committed and has been passed to the store: with that index, or with
+        nothing for a membership change."""
         before = self._by_index.get(index)
         if before is not None:
             # A leader's log holds everything that was committed. An entry of an earlier term that it lacks never will

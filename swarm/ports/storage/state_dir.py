@@ -215,6 +215,7 @@ class StateDir:
             return ()
 
     def save_tunnel_keys(self, keys: tuple[OwnKey, ...]) -> None:
+        """Replace the stored keys. Raises `StateDirError` if they cannot be written."""
         self._files.write(TUNNEL_FILE, json.dumps(cattrs.unstructure(keys)).encode())
 
     def tunnel_nodes(self) -> frozenset[NodeId]:
@@ -225,6 +226,8 @@ class StateDir:
             return frozenset()
 
     def save_tunnel_nodes(self, nodes: frozenset[NodeId]) -> None:
+        """Replace these nodes, so that packets to them stay encrypted when the daemon restarts. Raises `StateDirError`
+        too."""
         self._files.write(TUNNEL_NODES_FILE, json.dumps(sorted(nodes)).encode())
 
     def pending_join(self, entropy: Entropy) -> PendingJoin:

@@ -132,7 +132,7 @@ class LogStore(Protocol):
         ...
 
     async def mended(self) -> None:
-        """Forget the gap: a leader has filled it, or an operator has accepted the loss."""
+        """Forget the gap: a leader has filled it, or an operator has accepted the loss. Durable on return."""
         ...
 
     async def erase(self) -> None:
