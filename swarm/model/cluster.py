@@ -4,12 +4,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.ids import (
-    NEVER,
-    ClusterId,
-    Instant,
-    Version,
-)
+from swarm.model.ids import NEVER, ClusterId, Instant, Version
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.people import Person
 from swarm.model.specs import ClusterSettings

@@ -4,16 +4,9 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.ids import (
-    NEVER,
-    FileNumber,
-    Instant,
-    Version,
-)
+from swarm.model.ids import NEVER, FileNumber, Instant, Version
 from swarm.model.specs import FileUse, Labels
-from swarm.model.states import (
-    FileKind,
-)
+from swarm.model.states import FileKind
 
 
 @frozen(weakref_slot=False)

@@ -5,15 +5,8 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.copies import NO_COPIES, Copies
-from swarm.model.ids import (
-    NEVER,
-    Instant,
-    NodeId,
-    Version,
-)
-from swarm.model.states import (
-    MoveStep,
-)
+from swarm.model.ids import NEVER, Instant, NodeId, Version
+from swarm.model.states import MoveStep
 
 
 @frozen(weakref_slot=False)

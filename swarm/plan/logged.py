@@ -37,9 +37,8 @@ def _task(view: StoreView, before: Task | None, task: Task) -> Iterator[str]:
         yield f"task {name} goes to {node_name(view, task.node_id)}: {reason}"
         return
     if task.desired is not before.desired:
-        yield f"task {name} shall be {task.desired.name.lower()}" + (
-            f": {reason}" if task.reason != before.reason else ""
-        )
+        new_reason = f": {reason}" if task.reason != before.reason else ""
+        yield f"task {name} shall be {task.desired.name.lower()}{new_reason}"
     if task.status.state is not before.status.state:
         why = task.status.error or (f"exit code {task.status.exit_code}" if task.status.exit_code else "")
         yield f"task {name} is {task.status.state.name.lower()}" + (f": {why}" if why else "")

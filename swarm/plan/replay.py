@@ -131,7 +131,7 @@ def decisions(view: StoreView, groups: Iterable[Group]) -> Iterator[Decision]:
                 case Assign(task_id=id, node_id=node_id, reason=reason) if (known := view.task(id)) is not None:
                     text = f"goes to {node_name(view, node_id)}{_because(reason)}"
                     yield Decision(("place", id), _name(view, known), node_id, text)
-                case Advance(id, desired, reason=reason) | Update(Task(id, desired=desired, reason=reason)):
+                case Advance(id, desired=desired, reason=reason) | Update(Task(id, desired=desired, reason=reason)):
                     known = view.task(id)
                     if known is not None and desired is not None and known.desired < desired:
                         word = desired.name.lower()

@@ -78,9 +78,8 @@ class PeopleApi(OperatorsActor):
             if request.invites:
                 check_expiry(request.expires_s)
                 person, token = invited(cluster, person, now + request.expires_s, self._manager.entropy)
-            return _storing(cluster, person), lambda after: Invitation(
-                view_of(person, now), token, self._manager.advertised()
-            )
+            group = _storing(cluster, person)
+            return group, lambda after: Invitation(view_of(person, now), token, self._manager.advertised())
 
         self._write(turn, decide)
 

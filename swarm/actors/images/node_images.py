@@ -213,9 +213,8 @@ class NodeImages:
                 return
             await self._clean(unused_s=0.0)
             for image in free:
-                if not await self._ask_leader(
-                    FindNeededImages(_references(image, held))
-                ):  # a service may need it by now
+                # A service may need it by now.
+                if not await self._ask_leader(FindNeededImages(_references(image, held))):
                     log.info("image %s is deleted: no container uses it", next(iter(image["names"]), image["id"]))
                     await self.move("remove", image=image)
         except SwarmError as error:

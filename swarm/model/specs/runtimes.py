@@ -6,11 +6,7 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
-from swarm.model.states import (
-    MountType,
-    NetworkMode,
-    PidMode,
-)
+from swarm.model.states import MountType, NetworkMode, PidMode
 
 Labels: TypeAlias = "dict[str, str]"
 """Never changed once it is part of a spec."""

@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from swarm.ports.storage.files import (
-    LOCK_NAME,
-    TEMPORARY_SUFFIX,
-    StateDirError,
-)
+from swarm.ports.storage.files import LOCK_NAME, TEMPORARY_SUFFIX, StateDirError
 from swarm.ports.storage.home import COPIES_NAME
 from swarm.ports.storage.paths import (
     DOCKER_SOCKET_NAME,

@@ -36,21 +36,10 @@ from swarm.ca.key_files import DATA_KEY_BYTES, decode_data_keys, decode_identity
 from swarm.model.ids import NodeId, RaftId
 from swarm.plan.networks.tunnels import OwnKey
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.files import (
-    Files,
-    StateDirError,
-    lock_directory,
-    parse_json,
-)
+from swarm.ports.storage.files import Files, StateDirError, lock_directory, parse_json
 from swarm.ports.storage.foreign_files import refuse_foreign
 from swarm.ports.storage.node_file import NewerFormat, NodeFile, decode_node, encode_node
-from swarm.ports.storage.paths import (
-    LEAVING_FILE,
-    LEFT_RAFT_FILE,
-    NODE_FILE,
-    SOCKET_NAME,
-    state_dir_flag,
-)
+from swarm.ports.storage.paths import LEAVING_FILE, LEFT_RAFT_FILE, NODE_FILE, SOCKET_NAME, state_dir_flag
 from swarm.ports.storage.unfinished import (
     Founding,
     PendingJoin,

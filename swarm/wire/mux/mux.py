@@ -297,7 +297,7 @@ class Mux:
 
     def _on_fail(self, call: OpenCall, frame: Frame) -> None:
         self._drop_ours(call)
-        _, _, code, text, details = (*frame, {})[:5]
+        _, _, code, text, details = (*frame, {})[:5]  # the details may be left out
         self._events.append(e.Failed(call.number, code, text, {str(key): str(value) for key, value in details.items()}))
 
     def _on_item(self, call: OpenCall, frame: Frame) -> None:
@@ -322,7 +322,7 @@ class Mux:
         self._events.append(e.Credited(call.number))
 
     def _on_cancel(self, call: OpenCall, frame: Frame) -> None:
-        _, _, reason = (*frame, "")[:3]
+        _, _, reason = (*frame, "")[:3]  # the reason may be left out
         self.fail(call.number, ErrorCode.TIMEOUT, "the caller gave up")
         self._events.append(e.Cancelled(call.number, reason))
 
