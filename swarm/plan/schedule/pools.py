@@ -25,13 +25,15 @@ from swarm.plan.schedule.room import Room
 
 ENTRIES_MAX = 1_500_000
 """Most nodes in all pools together, about 120 MB. The least recently used pools are dropped first."""
+HEAP_SLACK = 16
+"""Outdated entries beyond the number of valid ones before a heap is rebuilt."""
 
 
 class Leaf:
     """The nodes of one branch of the placement preferences, or all nodes if there are none.
 
     An entry of `heap` is valid only if `stored` has the same one. All others are outdated, and are dropped when they
-    reach the top.
+    reach the top. The entry that an ended task leaves behind may never get there, so `lower` clears them out.
     """
 
     __slots__ = ("heap", "stored")
@@ -40,6 +42,13 @@ class Leaf:
         self.heap: list[int] = []
         self.stored: dict[int, int] = {}
         """Node index to its valid entry, a lower bound of its present rank. The keys are the leaf's nodes."""
+
+    def lower(self, index: int, rank: int) -> None:
+        """Add a node, or give it a better rank."""
+        self.stored[index] = rank
+        heappush(self.heap, rank)
+        if len(self.heap) > 2 * len(self.stored) + HEAP_SLACK:
+            self.heap[:] = sorted(self.stored.values())
 
 
 class Pool:
@@ -142,8 +151,7 @@ class Pool:
             return
         before = leaf.stored.get(index)
         if before is None or rank < before:
-            leaf.stored[index] = rank
-            heappush(leaf.heap, rank)
+            leaf.lower(index, rank)
 
     def _leaf(self, index: int, room: Room) -> Leaf:
         path = path_of(self.demand.need.preferences, room.node)
