@@ -105,7 +105,7 @@ def newcomer_unnoticed() -> list[Patch]:
 
 def other_label_ignored() -> list[Patch]:
     """Tasks stay on a node that their constraints do not allow any more."""
-    return [(enforce, "misfits", lambda node, view: [])]
+    return [(enforce, "misfits", lambda node, view, aside=(): [])]
 
 
 def told_done_too_early() -> list[Patch]:

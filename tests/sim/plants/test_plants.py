@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from types import SimpleNamespace
 from typing import Any
 
@@ -19,8 +20,14 @@ from tests.sim.runner import Setting
 
 @pytest.mark.parametrize("name", sorted(PLANTS))
 def test_every_plant_still_has_a_place_to_be_planted_in(name: str) -> None:
-    with planted(name):
-        pass
+    """It takes the arguments of what it replaces; otherwise it would plant a `TypeError`."""
+    for target, key, replacement in PLANTS[name]():
+        replaced = (target if isinstance(target, dict) else vars(target))[key]
+        if inspect.isfunction(replaced):
+            parameters = inspect.signature(replaced).parameters.values()
+            by_place = [one for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD]
+            by_name = {one.name: one for one in parameters if one.kind is one.KEYWORD_ONLY}
+            inspect.signature(replacement).bind(*by_place, **by_name)
 
 
 SEEDS = [str(number) for number in range(1, 11)]
