@@ -16,8 +16,9 @@ from pathlib import Path
 from attrs import frozen
 
 from swarm.ports.storage import tree_files
-from swarm.ports.storage.tree_copy import BLOCK_BYTES, QUIET_BYTES, Receiver, refusal
+from swarm.ports.storage.tree_copy import BLOCK_BYTES, QUIET_BYTES, refusal
 from swarm.ports.storage.tree_files import Found, walk
+from swarm.ports.storage.tree_receiver import Receiver
 
 MOUNTS = Path("/proc/self/mountinfo")
 PLAIN = frozenset({"ext2", "ext3", "ext4", "xfs", "tmpfs"})

@@ -19,7 +19,8 @@ from swarm.actors.images.transfer.engine import LocalEngine
 from swarm.actors.images.transfer.volume_data import VolumeCopies, carried_out
 from swarm.http.server import Server
 from swarm.ports.storage import kept_copies
-from swarm.ports.storage.tree_copy import Receiver, Sender
+from swarm.ports.storage.tree_copy import Sender
+from swarm.ports.storage.tree_receiver import Receiver
 
 
 class Engine:

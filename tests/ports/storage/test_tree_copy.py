@@ -18,8 +18,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from swarm.ports.storage import tree_copy, tree_files
-from swarm.ports.storage.tree_copy import BLOCK_BYTES, PART_BYTES, CopyBroken, Receiver, Sender
+from swarm.ports.storage.tree_copy import BLOCK_BYTES, PART_BYTES, CopyBroken, Sender
 from swarm.ports.storage.tree_files import link_tree
+from swarm.ports.storage.tree_receiver import Receiver
 
 
 def content(root: Path) -> dict[str, tuple[object, ...]]:

@@ -41,7 +41,8 @@ from swarm.ports import threads
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk, kept_copies
 from swarm.ports.storage.kept_copies import Held
-from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Receiver, Sender
+from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Sender
+from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.tree_room import room_of
 from swarm.runtime.scope import to_the_end
 from swarm.wire.addresses import split_address

@@ -32,7 +32,8 @@ from swarm.http.values import Answer, HttpRequest, Refusal, Response, header
 from swarm.model.states import MoveStep
 from swarm.ports import threads
 from swarm.ports.storage import arrivals, disk, kept_copies
-from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Receiver, Sender
+from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Sender
+from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.tree_room import Room, if_it_fits, room_of
 
 log = logging.getLogger("swarm.volumes")

@@ -1,0 +1,186 @@
+"""Makes the directory that a `Sender` of `tree_copy.py` describes. That file explains the passes and their format."""
+
+from __future__ import annotations
+
+import json
+import os
+import stat
+from pathlib import Path
+from typing import IO, Any
+
+from attrs import define, field
+
+from swarm.ports.storage import tree_files
+from swarm.ports.storage.tree_copy import CopyBroken, NoRoom
+from swarm.ports.storage.tree_files import remove, walk
+
+LINE_BYTES_MAX = 1 << 20
+FILES_SYNCED_MAX = 200
+"""If more have changed, the whole machine is flushed at once. That takes long where others write, and a service waits for the
+last pass."""
+
+
+@define
+class Receiver:
+    """Makes the same directory here, in place."""
+
+    root: Path = field(converter=tree_files.resolved)
+    number: int = 0
+    """That of the last complete pass. 0 if what is here is of no use."""
+    _rest: bytearray = field(factory=bytearray)
+    _next: int = 0
+    _named: dict[str, dict[str, Any]] = field(factory=dict)
+    """What this pass has named, in order."""
+    _file: IO[bytes] | None = field(default=None, repr=False)
+    _block: dict[str, Any] | None = None
+    is_whole: bool = False
+    _path: Path = Path()
+    """Of the file that is being written."""
+    _changed: dict[Path, None] = field(factory=dict)
+    """What has to reach the disk: files that this pass has written, and directories with new names."""
+
+    def begin(self) -> None:
+        """Prepare for a pass."""
+        self.close()
+        self._rest, self._next, self._named, self._block, self.is_whole = bytearray(), 0, {}, None, False
+        self._changed.clear()
+
+    def write(self, data: bytes) -> None:
+        """Take the next bytes of a pass. Raises `CopyBroken` or `OSError`."""
+        self._rest += data
+        at = 0
+        while not self.is_whole:
+            if self._block is not None:
+                size = self._block["bytes"]
+                if len(self._rest) - at < size:
+                    break
+                assert self._file is not None, "a block belongs to a file"
+                os.pwrite(self._file.fileno(), self._rest[at : at + size], self._block["at"])
+                self._changed[self._path] = None
+                self._block, at = None, at + size
+                continue
+            end = self._rest.find(b"\n", at)
+            if end < 0:
+                if len(self._rest) - at > LINE_BYTES_MAX:
+                    raise CopyBroken("a line is too long")
+                break
+            self._take(json.loads(self._rest[at:end]))
+            at = end + 1
+        del self._rest[:at]
+
+    def close(self) -> None:
+        """Close the file that is being written."""
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+    def _take(self, entry: dict[str, Any]) -> None:
+        if not self._next:
+            if "needs" in entry:
+                raise NoRoom(entry["needs"])
+            if entry["base"] not in (0, self.number):
+                raise CopyBroken("the other node sends changes of another copy")
+            self._next, self.number = entry["number"], 0
+            if not entry["base"]:
+                tree_files.empty(self.root)
+        elif "at" in entry:
+            self._block = entry
+        elif "name" in entry:
+            self._make(entry)
+        elif "size" in entry:
+            assert self._file is not None, "its blocks came before"
+            if os.fstat(self._file.fileno()).st_size != entry["size"]:
+                os.ftruncate(self._file.fileno(), entry["size"])
+                self._changed[self._path] = None
+            self.close()
+        else:
+            self._finish()
+
+    def _make(self, entry: dict[str, Any]) -> None:
+        """Make a file, directory or link, or change it."""
+        name = _name(entry["name"])
+        parent = self._named.get(os.path.dirname(name) or ".", {})
+        is_inside = stat.S_ISDIR(parent.get("mode", 0)) and "link" not in parent and os.path.basename(name) != ".."
+        if name in self._named or not (is_inside or name == "."):
+            raise CopyBroken("a name leads out of the copy")  # also one below a link
+        path, self._named[name] = self.root / name, entry
+        if stat.S_ISDIR(entry["mode"]) and "size" not in entry:
+            if not path.is_dir() or path.is_symlink():
+                self._clear(path)
+                path.mkdir()
+        elif "link" in entry:
+            if not path.is_symlink() or os.readlink(path) != _name(entry["link"]):
+                self._clear(path)
+                os.symlink(_name(entry["link"]), path)
+        elif "twin" in entry:
+            self._link(_name(entry["twin"]), path)
+        elif entry.get("same"):
+            if not path.is_file():
+                raise CopyBroken("a file is missing that was there")
+        else:
+            if "was" in entry:
+                self._rename(_name(entry["was"]), path)
+            if path.is_symlink() or not path.is_file():
+                self._clear(path)
+            elif path.stat().st_nlink > 1:  # an earlier copy has it, too, or another name
+                tree_files.part_from_others(path)
+                self._changed |= dict.fromkeys((path, path.parent))
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+            self._file = os.fdopen(descriptor, "r+b", buffering=0)
+            self._path = path
+            if os.fstat(descriptor).st_size < entry["size"]:
+                os.ftruncate(descriptor, entry["size"])
+                self._changed[path] = None
+
+    def _clear(self, path: Path) -> None:
+        """Make a name free."""
+        remove(path)
+        self._changed[path.parent] = None
+
+    def _link(self, first: str, path: Path) -> None:
+        """Give a file of this pass one more name."""
+        place = self.root / first
+        if first not in self._named or place.is_symlink() or not place.is_file():
+            raise CopyBroken("a file is missing that was there")
+        if path.is_symlink() or not path.is_file() or not path.samefile(place):
+            self._clear(path)
+            os.link(place, path)
+
+    def _rename(self, former: str, path: Path) -> None:
+        """Give a file of the last pass its new name."""
+        place = self.root / former
+        if not place.parent.resolve().is_relative_to(self.root):
+            raise CopyBroken("a name leads out of the copy")
+        if former in self._named or not place.is_file():
+            raise CopyBroken("a file is missing that was there")
+        beside = tree_files.free_name(path)
+        place.replace(beside)
+        remove(path)  # a directory had the name
+        beside.replace(path)
+        self._changed |= dict.fromkeys((place.parent, path.parent))
+
+    def _finish(self) -> None:
+        """Remove what is no longer there, and set owners, modes and times, directories last."""
+        if "." not in self._named:
+            raise CopyBroken("the copy ended early")
+        for name in reversed([found.name for found in walk(self.root) if found.name not in self._named]):
+            self._clear(self.root / name)
+        for name, entry in reversed(self._named.items()):
+            path = self.root / name
+            os.chown(path, *entry["owner"], follow_symlinks=False)
+            if "link" not in entry:
+                os.chmod(path, stat.S_IMODE(entry["mode"]))
+            tree_files.set_attributes(path, entry["more"])
+            os.utime(path, ns=(entry["time"], entry["time"]), follow_symlinks=False)
+        if len(self._changed) > FILES_SYNCED_MAX:
+            os.sync()
+        else:
+            for path in (*self._changed, self.root):
+                if path.exists():  # else it has another name by now
+                    tree_files.sync(path)
+        self.number, self.is_whole = self._next, True
+
+
+def _name(encoded: str) -> str:
+    """A path as it is, not as it travels."""
+    return os.fsdecode(bytes.fromhex(encoded))
