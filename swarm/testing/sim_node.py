@@ -107,7 +107,7 @@ class SimNode:
     """How often the daemon gave up at its start."""
     wanted_up: bool = False
     forced: bool = False
-    """Whether the daemon was callbacks to continue without the other managers, and has not done so yet."""
+    """Whether the daemon was told to continue without the other managers, and has not done so yet."""
     link: Link | None = None
     on_locked: Callable[[SimNode], None] = lambda node: None
     """Called when the daemon waits for its unlock key."""

@@ -73,6 +73,7 @@ class NodesApi(OperatorsActor):
             node = find_node(view, request.who)
             status = await self._raft_status()
             member = any(one.node_id == node.id for one in status.members)
+            # The view may be newer by now, so the node is found in it again.
             node, group = node_requests.remove_node(view, request.who, request.force, self._clock.now(), member=member)
             if member:
                 await self._check_demotion(node.id)

@@ -102,7 +102,8 @@ class OperatorsActor(Actor):
 
         Repeats this when the store refuses the group because another change came first.
         On the repetition `decide` refuses a client that named an outdated version, or wants something that was taken,
-        with a suitable error. An empty group is not committed.
+        with a suitable error. An empty group is not committed. The view may move on while `decide` waits: the store judges
+        the group by the versions of its objects.
         """
         for tries_left in reversed(range(WRITE_TRIES)):
             view = await self._barrier()

@@ -87,6 +87,7 @@ class Doctor(OperatorsActor):
             await sink.send(result)
 
     async def _result(self, request: ExamineCluster, sink: Sink[Examination]) -> Examination:
+        """The view moves on meanwhile, so each check judges the state that is newest when its answers come."""
         view = await self._barrier()
         one = find_node(view, request.node) if request.node else None
         nodes = list(view.nodes()) if one is None else _with_others(one, view.nodes())

@@ -93,6 +93,7 @@ class Drills(Actor):
             return ""
         async with self._stands:
             await self._have_stand_still(manager, StandStill(request.node_id, request.seconds))
+            # The course begins with the state of now, not that of the checks.
             id, course = self._node.entropy.new(), Course.of(view, request.node_id, trio.current_time())
         self.job(self._follow, manager, id, course, request.seconds)
         return id

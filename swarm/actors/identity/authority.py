@@ -268,6 +268,7 @@ def _cluster_of(view: StoreView) -> Cluster:
 
 
 def _addresses(view: StoreView) -> tuple[str, ...]:
+    """Those of the managers. They are read last, after any wait: a node wants the newest."""
     return tuple(sorted(node.manager.address for node in view.nodes() if node.manager is not None))
 
 

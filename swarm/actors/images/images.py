@@ -297,6 +297,7 @@ class Images(OperatorsActor):
         self.answer_in_job(turn, self._prune_all, request.plan_only)
 
     async def _prune_all(self, is_plan: bool) -> api.Unused:
+        """After the wait for the nodes' reports, only their names are read from the view."""
         view = await self._barrier()
         needs = needs_of(view)
         # Those of old revisions; nodes name all others.

@@ -11,6 +11,7 @@ from attrs import frozen
 
 from swarm.actors.context import DEFAULT_LISTEN, NodeConfig, NodePorts
 from swarm.actors.identity.authority import with_certificate
+from swarm.actors.raft.membership import RAFT_ID_MAX
 from swarm.actors.store.snapshots import chunks_of, tables_of
 from swarm.ca.certificates import KEY_RANDOM_BYTES, SERIAL_RANDOM_BYTES, make_request, new_key
 from swarm.ca.credentials import Credentials
@@ -28,7 +29,6 @@ from swarm.raft.messages import HardState, Member, RaftMembership, RaftSnapshot,
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.signer import asks_as, issue
 
-RAFT_ID_MAX = (1 << 63) - 1
 TERM = 1
 """The log starts again, without any of the former members, so their terms mean nothing here."""
 

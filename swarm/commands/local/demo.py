@@ -31,8 +31,6 @@ SERVICE_PORTS = range(21_000, 32_000)
 REPLICAS = 6
 LIMIT_S = 300.0
 STEP_LIMIT_S = 120.0
-
-
 ENDING = tuple(signal.Signals[f"SIG{name}"] for name in ("INT", "TERM", "HUP", "QUIT"))
 """Signals that end the demo, with everything that it has started."""
 
@@ -177,7 +175,6 @@ def fetch(port: int) -> str:
 
 
 def say(text: str) -> None:
-    """Print a heading."""
     print(f"\n== {text}", flush=True)
 
 

@@ -85,12 +85,12 @@ def show_as(title: str) -> None:
 
 
 def _take_rights(process: int) -> None:
-    told = _status(str(process))
+    status = _status(str(process))
     if os.geteuid() == 0:
-        os.setgroups([int(group) for group in told[_GROUPS].split()])
+        os.setgroups([int(group) for group in status[_GROUPS].split()])
     with suppress(OSError), open("/proc/self/loginuid", "wb", 0) as login:  # so that histories name the same person
         login.write(read_bytes(f"/proc/{process}/loginuid"))
-    os.umask(int(told["Umask"], 8))
+    os.umask(int(status["Umask"], 8))
     os.chdir(f"/proc/{process}/cwd")
     for name in dir(resource):
         if name.startswith("RLIMIT_") and name != "RLIMIT_OFILE":

@@ -52,13 +52,13 @@ export async function follow(path, signal, each) {
 
 const visible = () =>
   new Promise((resolve) => {
-    const look = () => {
+    const resolveIfVisible = () => {
       if (document.hidden) return;
-      document.removeEventListener("visibilitychange", look);
+      document.removeEventListener("visibilitychange", resolveIfVisible);
       resolve();
     };
-    document.addEventListener("visibilitychange", look);
-    look();
+    document.addEventListener("visibilitychange", resolveIfVisible);
+    resolveIfVisible();
   });
 
 /** Follow the cluster for as long as the page can be seen. `tell` gets the state of the connection in words. */
@@ -68,11 +68,11 @@ export async function followCluster(each, tell) {
     await visible();
     const stop = new AbortController();
     let hiding = 0;
-    const look = () => {
+    const stopIfHidden = () => {
       clearTimeout(hiding);
       if (document.hidden) hiding = setTimeout(() => stop.abort(), HIDDEN_MS);
     };
-    document.addEventListener("visibilitychange", look);
+    document.addEventListener("visibilitychange", stopIfHidden);
     try {
       let why = "";
       await follow("/changes", stop.signal, (item) => {
@@ -91,7 +91,7 @@ export async function followCluster(each, tell) {
       if (error.isFinal) return;
     } finally {
       clearTimeout(hiding);
-      document.removeEventListener("visibilitychange", look);
+      document.removeEventListener("visibilitychange", stopIfHidden);
     }
     await new Promise((resolve) => setTimeout(resolve, pause));
     pause = Math.min(RETRY_MS_MAX, pause * 1.5);

@@ -117,11 +117,11 @@ function summarize() {
   host.hidden = !text.length;
   host.replaceChildren(
     ...text.map(([name, words, rows]) => {
-      const look = () => {
+      const showRows = () => {
         filter.value = rows.length === 1 ? "" : rows[0].update_total ? rows[0].state : "!";
         visit(rows.length === 1 ? addressOf(name, rows[0]) : `#${name}`);
       };
-      return el("button", { type: "button", onclick: look, "data-tone": rows.some((row) => row.tone === "bad") ? "bad" : rows[0].tone }, words);
+      return el("button", { type: "button", onclick: showRows, "data-tone": rows.some((row) => row.tone === "bad") ? "bad" : rows[0].tone }, words);
     }),
   );
 }
