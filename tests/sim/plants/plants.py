@@ -46,6 +46,8 @@ from tests.sim.runner import Setting
 Patch = tuple[Any, Any, Any]
 SEEDS_MAX = 200
 """So many may be needed to find one. All need far fewer, since every change of the product has seeds tell other stories."""
+OUTDATED = ("AttributeError", "NameError", "TypeError")
+"""What a plant raises after the code around it has changed. That is not the bug that it stands for."""
 
 
 PLANTS: dict[str, Callable[[], list[Patch]]] = {
@@ -140,6 +142,8 @@ def seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tuple[in
             outcome = setting.run(seed, story)
         if not outcome.violations:
             continue
+        if any(error in outcome.violations[0] for error in OUTDATED):
+            return 0, f"it no longer fits the code: {outcome.violations[0]}"
         if others := setting.run(seed, story, until_s=outcome.virtual_s).violations:
             return 0, f"seed {seed} fails without it, too: {others[0]}"
         return number, outcome.violations[0]

@@ -116,7 +116,7 @@ def statuses_not_reported_again() -> list[Patch]:
     handler = reporter.Reporter.handlers[reporter.SessionBegan]
 
     def silent(self: Any, message: Any, turn: Any) -> None:
-        self._session = (message.dispatcher, message.session_id)
+        self._session = reporter._Session(message.dispatcher, message.session_id)
         self._unsent = {}
 
     return [(reporter.Reporter.handlers, reporter.SessionBegan, handler._replace(function=silent))]

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from swarm.actors.agent.reporter import Reporter
 from swarm.actors.manager.leader import ACTORS, PLANNERS
 from swarm.actors.store.proposals import Proposal
 from swarm.testing.checks.checkers import Checkers
@@ -81,6 +82,13 @@ def test_a_seed_that_fails_without_the_plant_has_not_found_it(monkeypatch: pytes
     seeds, by = seeds_to_find("nothing", Setting(1, 0, 0.1), ["1"])
     assert seeds == 0
     assert "seed 1 fails without it, too" in by and "whatever is planted" in by
+
+
+def test_a_plant_that_no_longer_fits_the_code_is_not_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(PLANTS, "outdated", lambda: [(Reporter, "_bring", lambda self: self.renamed)])
+    seeds, by = seeds_to_find("outdated", Setting(1, 0, 0.1), ["1"])
+    assert seeds == 0
+    assert "no longer fits" in by and "renamed" in by
 
 
 def test_restarts_are_counted_through_a_change_of_leader() -> None:
