@@ -10,7 +10,7 @@ STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
 PYTEST_ARGS ?=
 # Tests wait for real daemons much of the time, so more of them than processors run side by side.
-TESTERS ?= 4
+TESTERS ?= 6
 SEEDS ?= 200
 JOBS ?= 2
 MINUTES ?= 10
