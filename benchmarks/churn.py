@@ -2,7 +2,8 @@
 
 The bar: flat. Each round creates a service of one process task, waits until it runs, removes it and waits until it is gone; so
 each round writes some fifteen log entries. What may grow is bounded: the log between two snapshots (SWARM_CHURN_INTERVAL entries;
-1,000 here, so that the rounds pass several of them, 10,000 where nobody says otherwise) and the history of ended tasks.
+1,000 here, so that the rounds pass several of them, 10,000 where nobody says otherwise), the history of ended tasks, and
+the journal of events, which is full after 2,500 rounds.
 """
 
 from __future__ import annotations
