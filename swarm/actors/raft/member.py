@@ -112,7 +112,6 @@ class RaftMember(Actor):
         await self._log_store.aclose()
 
     # --- from the others -------------------------------------------------------------------------------------------
-
     @on(RaftMessages)
     @on(RaftBulk)
     def step(self, message: RaftMessages | RaftBulk, turn: Turn[None]) -> None:
