@@ -58,7 +58,7 @@ class RunsPlanner:
         """Jobs that were declared or changed, those of which a task has ended, and those that may have lost a node."""
         after = event.after
         if isinstance(after, Node):
-            return sorted(memory.on_nodes) if memory.on_nodes and event.alters(Node, _presence) else ()
+            return sorted(memory.on_nodes) if memory.on_nodes and event.alters(Node, _lost_or_paused) else ()
         if isinstance(after, Task):
             if after.job_iteration is None or after.status.state < TaskState.COMPLETE:
                 return ()
@@ -95,7 +95,7 @@ class RunsPlanner:
         return Plan(memory, tuple(groups), wake)
 
 
-def _presence(node: Node) -> object:
+def _lost_or_paused(node: Node) -> object:
     return node.status.state is NodeState.DOWN, node.spec.availability
 
 
