@@ -49,6 +49,18 @@ def sync_directory(path: str) -> None:
         os.fsync(directory)
 
 
+def sync_file_system(path: str) -> None:
+    """Flush all data and metadata of the file system that contains `path` (syncfs(2)).
+
+    This is the only way to make a whole tree durable without an fsync of every entry: on btrfs, an fsync does not commit
+    changes to other files. It also waits for the dirty pages of every other writer on that file system.
+    """
+    with opened(path, os.O_RDONLY) as descriptor:
+        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
+            code = ctypes.get_errno()
+            raise OSError(code, os.strerror(code), path)
+
+
 def sync_name(path: str) -> None:
     """Make the name of the file or directory at `path` survive a loss of power.
 

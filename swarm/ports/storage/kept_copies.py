@@ -110,6 +110,8 @@ def begin(data: Path, base: str) -> tuple[Path, bool]:
 
 def finish(data: Path, moment: str, host: str, origin: str) -> None:
     """The copy that was begun is whole: give it its name, and note where it came from."""
+    # Flush before the rename: the name promises a complete copy, and nothing has synced what `link_tree` created.
+    disk.sync_file_system(str(data.with_name(_PART)))
     _note(data.with_name(_SOURCE), f"{host} {origin}")
     os.replace(data.with_name(_PART), data.with_name(_COPY + moment))
     disk.sync_directory(str(data.parent))
@@ -139,6 +141,8 @@ def is_used(data: Path, moment: str) -> bool:
 def set_aside(data: Path, other: Path) -> None:
     """Exchange the data of a volume with those of another one, which is empty. May be repeated after a loss of power."""
     _check(data)
+    # The last writes to the volume may exist nowhere else, and the caller reports them as saved.
+    disk.sync_file_system(str(data.parent))
     aside = data.with_name(_ASIDE)
     if not aside.exists():
         os.replace(data, aside)
