@@ -10,7 +10,10 @@ from typing import Protocol, TypeAlias, runtime_checkable
 
 from attrs import frozen
 
+from swarm.model.union_tags import union_tag
 
+
+@union_tag("Program")
 @frozen
 class Program:
     """A program to run inside of a task. Empty values are the task's own."""
@@ -30,6 +33,7 @@ class Program:
     """The terminal's first size; 0 if unknown."""
 
 
+@union_tag("Copy")
 @frozen
 class Copy:
     """Files of a task, as a tar archive: to be read there, or to be written."""

@@ -8,6 +8,7 @@ from swarm.model.ids import NEVER, ClusterId, Instant, Version
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.people import Person
 from swarm.model.specs import ClusterSettings
+from swarm.model.union_tags import union_tag
 
 
 @frozen
@@ -47,6 +48,7 @@ class ManagerLock:
     """Empty if managers are not locked. It is only sent to operators who ask for it."""
 
 
+@union_tag(1)
 @frozen
 class Cluster:
     """The single cluster object: settings, trust roots, join tokens, removed nodes. Its store key is its id."""

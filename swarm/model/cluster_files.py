@@ -7,8 +7,10 @@ from attrs import field, frozen
 from swarm.model.ids import NEVER, FileNumber, Instant, Version
 from swarm.model.specs import FileUse, Labels
 from swarm.model.states import FileKind
+from swarm.model.union_tags import union_tag
 
 
+@union_tag("ClusterFile")
 @frozen(weakref_slot=False)
 class ClusterFile:
     """One version of a secret or config: a file that the managers keep for tasks. New content becomes a new version.

@@ -8,6 +8,7 @@ from swarm.model.ids import NO_NODE, Instant, NodeId, Slot, Version
 from swarm.model.mounts import group_of
 from swarm.model.specs import DriverVolumeSpec, Global, GlobalJob, Labels, ServiceSpec, Topology
 from swarm.model.states import ClaimStep, VolumeStep
+from swarm.model.union_tags import union_tag
 
 
 @frozen(weakref_slot=False)
@@ -68,6 +69,7 @@ def owner_of(spec: ServiceSpec, slot: Slot, node_id: NodeId) -> VolumeOwner:
     return VolumeOwner(spec.name.casefold(), slot, node_id if isinstance(spec.mode, Global | GlobalJob) else NO_NODE)
 
 
+@union_tag("DriverVolume")
 @frozen(weakref_slot=False)
 class DriverVolume:
     """A volume that a driver makes, and the nodes that have it. Its store key is its name.

@@ -48,6 +48,7 @@ from swarm.model.states import (
     TaskState,
     UpdateState,
 )
+from swarm.model.union_tags import union_tag
 from swarm.model.volumes import Home as Home
 from swarm.model.volumes import Move as Move
 from swarm.model.volumes import Volume as Volume
@@ -122,6 +123,7 @@ class ProgramNote:
     text: str
 
 
+@union_tag(5)
 @frozen(weakref_slot=False)
 class Task:
     """One run of a slot's workload. It is never repeated or moved; its service, revision and slot never change."""
@@ -197,6 +199,7 @@ class UpdateStatus:
     """New tasks that have failed while they were monitored."""
 
 
+@union_tag(3)
 @frozen(weakref_slot=False)
 class Service:
     """A declared service. Its spec is also stored as the revision with the number `revision`."""
@@ -244,6 +247,7 @@ class Service:
         return returns and number == self.previous
 
 
+@union_tag(4)
 @frozen(weakref_slot=False)
 class Revision:
     """An immutable past or present spec of a service. Its store key is `revision_key(service_id, number)`."""
@@ -289,6 +293,7 @@ class ManagerStatus:
     """host:port of its wire listener."""
 
 
+@union_tag(2)
 @frozen
 class Node:
     """A machine in the cluster."""
@@ -326,6 +331,7 @@ def _check_subnet_ipv6(network: object, field: object, subnet: str) -> None:
         IPv6Network(subnet)
 
 
+@union_tag("Network")
 @frozen(weakref_slot=False)
 class Network:
     """A network that containers on all nodes share. It never changes. Its store key is `network_key(name)`."""

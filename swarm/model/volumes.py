@@ -7,6 +7,7 @@ from attrs import field, frozen
 from swarm.model.copies import NO_COPIES, Copies
 from swarm.model.ids import NEVER, Instant, NodeId, Version
 from swarm.model.states import MoveStep
+from swarm.model.union_tags import union_tag
 
 
 @frozen(weakref_slot=False)
@@ -38,6 +39,7 @@ class Move:
     """The target has the last changes, and waits for those of volumes that are used together with this one."""
 
 
+@union_tag("Volume")
 @frozen(weakref_slot=False)
 class Volume:
     """A named volume of the nodes' own engines, and where its data are. Its store key is its name.

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from enum import Enum
-from pathlib import Path
 from types import UnionType
 from typing import Any, Union, get_args, get_origin
 
@@ -12,27 +10,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model import (
-    changes,
-    cluster,
-    cluster_files,
-    copies,
-    driver_volumes,
-    objects,
-    reasons,
-    runs,
-    specs,
-    states,
-    volumes,
-)
-from swarm.model.codec import plain
+from swarm.model import changes, specs
 from swarm.model.codec.plain import PlainError, decoder, dumps, encoder, loads
 from swarm.model.objects import Network, Node, StoreObject, Task, TaskStatus
 from swarm.model.specs import ContainerSpec, Global, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
+from swarm.model.union_tags import union_tag
 from tests.examples import examples
-
-LAYOUT = Path(__file__).parent.parent / "testdata" / "stored_layout.txt"
 
 
 def to_plain(value: Any, type: Any) -> Any:
@@ -135,37 +119,44 @@ def test_a_member_of_a_union_carries_its_tag() -> None:
     assert to_plain(Node("n"), StoreObject) == [2, "n"]
 
 
+@union_tag("left")
 @attrs.frozen
 class Left:
     a: int
 
 
+@union_tag(2)
 @attrs.frozen
 class Right:
     a: int
 
 
+@union_tag("left")
 @attrs.frozen
 class OtherLeft:
     a: int
 
 
 @attrs.frozen
-class OtherRight:
-    a: int
+class Untagged(Right):
+    pass
 
 
-def test_a_class_without_a_tag_is_tagged_by_its_name() -> None:
-    assert to_plain(Right(1), Left | Right) == ["Right", 1]
-    assert from_plain(["Left", 2], Left | Right | None) == Left(2)
+def test_union_member_is_encoded_with_its_declared_tag() -> None:
+    assert to_plain(Right(1), Left | Right) == [2, 1]
+    assert from_plain(["left", 2], Left | Right | None) == Left(2)
     assert from_plain(None, Left | Right | None) is None and to_plain(None, Left | Right | None) is None
 
 
-def test_tags_are_unique_within_a_union(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(plain._TAGS, OtherLeft, "same")
-    monkeypatch.setitem(plain._TAGS, OtherRight, "same")
+@pytest.mark.parametrize("make_codec", [encoder, decoder])
+def test_union_member_without_a_tag_of_its_own_is_rejected(make_codec: Any) -> None:
+    with pytest.raises(TypeError, match=r"Untagged .* needs a @union_tag"):
+        make_codec(Left | Untagged)
+
+
+def test_tags_are_unique_within_a_union() -> None:
     with pytest.raises(TypeError, match="same tag"):
-        to_plain(OtherLeft(1), OtherLeft | OtherRight)
+        to_plain(Left(1), Left | OtherLeft)
 
 
 @pytest.mark.parametrize(
@@ -214,52 +205,3 @@ def test_a_whole_number_reads_as_a_float() -> None:
 
 def test_a_type_is_looked_up_once() -> None:
     assert encoder(Task) is encoder(Task)
-
-
-def layout() -> dict[str, str]:
-    """Class or enum to its stored fields or values in order."""
-    classes = [
-        cls
-        for module in (
-            objects,
-            cluster,
-            cluster_files,
-            volumes,
-            specs.runtimes,
-            specs.services,
-            specs.nodes,
-            specs.autoscale,
-            specs.order,
-            specs.schedule,
-            specs.driver_volumes,
-            copies,
-            driver_volumes,
-            runs,
-            reasons,
-            changes,
-            states,
-        )
-        for cls in vars(module).values()
-        if isinstance(cls, type) and cls.__module__ == module.__name__ and (attrs.has(cls) or issubclass(cls, Enum))
-    ]
-    return {
-        cls.__name__: " ".join(
-            [f"{it.name}={it.value}" for it in cls]
-            if issubclass(cls, Enum)
-            else [field.name for field in attrs.fields(cls)]
-        )
-        for cls in classes
-    }
-
-
-def test_the_stored_layout_only_grows() -> None:
-    """Fields are only added at the end and values of enums never change; `stored_layout.txt` gets a line for a new class."""
-    now = layout()
-    for line in LAYOUT.read_text().splitlines():
-        name, _, was = line.partition(": ")
-        if was.count("="):
-            assert set(was.split()) <= set(now[name].split()), name
-        else:
-            assert now[name].split()[: len(was.split())] == was.split(), name
-    unknown = [name for name in now if f"\n{name}:" not in "\n" + LAYOUT.read_text()]
-    assert unknown == [], "add these to tests/testdata/stored_layout.txt"

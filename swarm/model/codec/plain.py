@@ -2,8 +2,8 @@
 
 An attrs object becomes the list of its fields in order, without those at the end that have their default. So old bytes
 remain readable after a field with a default is added at the end, and of a newer version's longer list the unknown rest
-is ignored. A member of a union of classes is preceded by its tag. Enums become their values. Tags, enum values and the
-order of fields are stored and sent, so they never change.
+is ignored. A member of a union of classes is preceded by its `@union_tag`. Enums become their values. Tags, enum
+values, defaults and the order of fields are part of the format, so they never change.
 
 cattrs looks up the hook of each type once. The hooks of attrs classes are generated code (`plain_class.py`), since
 every state of a task passes through here. Decoding is strict, because bytes may come from a peer: a value of another
@@ -22,26 +22,10 @@ import attrs
 import msgpack
 from cattrs import Converter
 
-from swarm.model import objects, specs
 from swarm.model.codec.plain_class import PlainError, decode_class, encode_class, wrong
+from swarm.model.union_tags import get_union_tag
 
 T = TypeVar("T")
-
-_TAGS: dict[type, int | str] = {
-    objects.Cluster: 1,
-    objects.Node: 2,
-    objects.Service: 3,
-    objects.Revision: 4,
-    objects.Task: 5,
-    specs.ProcessSpec: 1,
-    specs.ContainerSpec: 2,
-    specs.GenericSpec: 3,
-    specs.Replicated: 1,
-    specs.Global: 2,
-    specs.ReplicatedJob: 3,
-    specs.GlobalJob: 4,
-}
-"""What precedes a class in unions; for all others, the class's name. A tag can never change."""
 
 __all__ = ["PlainError", "decoder", "dumps", "encoder", "loads"]
 
@@ -123,12 +107,8 @@ def _members(type: Any) -> tuple[Any, ...]:
     return tuple(member for member in get_args(type) if member is not NoneType)
 
 
-def _tag_of(cls: type) -> int | str:
-    return _TAGS.get(cls, cls.__name__)
-
-
 def _encode_union(type_: Any) -> Callable[[Any], Any]:
-    entries = {cls: (_tag_of(cls), _converter.get_unstructure_hook(cls)) for cls in _members(type_)}
+    entries = {cls: (get_union_tag(cls), _converter.get_unstructure_hook(cls)) for cls in _members(type_)}
     if len({tag for tag, _ in entries.values()}) != len(entries):
         raise TypeError(f"two members of {type_} have the same tag")
 
@@ -142,7 +122,7 @@ def _encode_union(type_: Any) -> Callable[[Any], Any]:
 
 
 def _decode_union(type: Any) -> Callable[[Any, Any], Any]:
-    entries = {_tag_of(cls): (cls, _converter.get_structure_hook(cls)) for cls in _members(type)}
+    entries = {get_union_tag(cls): (cls, _converter.get_structure_hook(cls)) for cls in _members(type)}
     optional = len(get_args(type)) > len(entries)
 
     def structure(value: Any, _: Any) -> Any:

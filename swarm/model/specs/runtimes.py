@@ -7,6 +7,7 @@ from typing import TypeAlias
 from attrs import field, frozen
 
 from swarm.model.states import MountType, NetworkMode, PidMode
+from swarm.model.union_tags import union_tag
 
 Labels: TypeAlias = "dict[str, str]"
 """Never changed once it is part of a spec."""
@@ -57,6 +58,7 @@ class HealthCheck:
     """Seconds between checks until the first success. Engines before version 25 ignore it."""
 
 
+@union_tag(1)
 @frozen(weakref_slot=False)
 class ProcessSpec:
     """A plain process. `command` is the program, looked up in PATH, and its arguments. Placeholders are expanded."""
@@ -104,6 +106,7 @@ class Isolation:
         return name if kind == "service" else ""
 
 
+@union_tag(2)
 @frozen(weakref_slot=False)
 class ContainerSpec:
     """A container: an image and how to run it. `command` replaces the image's entrypoint, `args` its command.
@@ -151,6 +154,7 @@ class ContainerSpec:
     isolation: Isolation = Isolation()
 
 
+@union_tag(3)
 @frozen(weakref_slot=False)
 class GenericSpec:
     """A task for a third-party executor: its kind and an opaque payload."""

@@ -20,6 +20,7 @@ from swarm.model.states import (
     RestartCondition,
     UpdateOrder,
 )
+from swarm.model.union_tags import union_tag
 
 NANO_CPUS_PER_CORE = 1_000_000_000
 
@@ -192,6 +193,7 @@ class Port:
 
 
 # --- services ------------------------------------------------------------------------------------------------------
+@union_tag(1)
 @frozen(weakref_slot=False)
 class Replicated:
     """A number of tasks on any suitable nodes."""
@@ -199,11 +201,13 @@ class Replicated:
     replicas: int = 1
 
 
+@union_tag(2)
 @frozen(weakref_slot=False)
 class Global:
     """One task on every eligible node."""
 
 
+@union_tag(3)
 @frozen(weakref_slot=False)
 class ReplicatedJob:
     """Tasks that run to completion: `total_completions` in all, `max_concurrent` at a time."""
@@ -212,6 +216,7 @@ class ReplicatedJob:
     total_completions: int = 1
 
 
+@union_tag(4)
 @frozen(weakref_slot=False)
 class GlobalJob:
     """One task that runs to completion on every eligible node."""

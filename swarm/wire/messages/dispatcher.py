@@ -14,6 +14,7 @@ from swarm.model.ids import ClusterId, FileNumber, NodeId, RevisionNumber, Servi
 from swarm.model.objects import Node, Task, TaskStatus
 from swarm.model.specs import ClusterSettings, NodeDescription, ServiceSpec
 from swarm.model.states import FileKind
+from swarm.model.union_tags import union_tag
 from swarm.plan.mesh.entries import MeshChange
 from swarm.plan.networks.names import NetworkChange
 from swarm.runtime.message import Request, Subscribe
@@ -35,6 +36,7 @@ class ManagerAddress:
     address: str
 
 
+@union_tag("SessionOpened")
 @frozen
 class SessionOpened:
     """First item of a session: its id, and the pause before the first heartbeat."""
@@ -45,6 +47,7 @@ class SessionOpened:
     """Whether the leader understands `ConfirmNetworks` and `AwaitDeparture`. Older ones do not."""
 
 
+@union_tag("SessionChanged")
 @frozen
 class SessionChanged:
     """The agent's own node, the managers and the trust roots. Sent at the start and whenever one of them changes."""
@@ -75,6 +78,7 @@ class AssignedSpec:
     spec: ServiceSpec
 
 
+@union_tag("Assignments")
 @frozen
 class Assignments:
     """The tasks that this node has to run: all of them (`full`), or the changes since `sequence` - 1.

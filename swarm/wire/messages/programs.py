@@ -13,10 +13,12 @@ from attrs import field, frozen
 
 from swarm.executors.programs import Copy, FileStat, Program
 from swarm.model.ids import NodeId, TaskId
+from swarm.model.union_tags import union_tag
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import MANAGERS, NODES, OPERATORS, PEOPLE, At, Lane, wire_message
 
 
+@union_tag("FindFile")
 @frozen
 class FindFile:
     """Ask what a path of a task leads to. Its answer is the output's `found`."""
@@ -24,6 +26,7 @@ class FindFile:
     path: str
 
 
+@union_tag("EngineConnection")
 @frozen
 class EngineConnection:
     """A connection to the node's container engine. Its bytes are input and output."""
