@@ -311,7 +311,10 @@ class SimulatedExecutor:
             raise ExecutorError(
                 f"the simulated {self.kind} executor cannot run a {workload.spec.task.runtime_kind} task"
             )
-        return self.controllers(self._machine, expand_workload(workload))
+        return self._new_controller(expand_workload(workload))
+
+    def _new_controller(self, workload: Workload) -> SimulatedController:
+        return self.controllers(self._machine, workload)
 
     async def known_tasks(self) -> frozenset[TaskId]:
         await trio.lowlevel.checkpoint()

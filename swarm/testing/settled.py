@@ -61,7 +61,7 @@ def unsettled(nodes: Collection[SimNode], checkers: Checkers, operators: Links, 
         _not_up(nodes, checkers.store.version, through)
         or _wrong_members(nodes, checkers)
         or _missed_runtime(nodes, checkers)
-        or unconverged(checkers.store, running_on(nodes), kinds)
+        or unconverged(checkers.store, running_on(nodes), kinds, checkers.excuses)
         or wrong_names(checkers.store, tasks)
         or unencrypted(checkers.store, [node.machine.tunnels for node in nodes if node.machine.tunnels is not None])
         or wrong_ports(checkers.store, {NodeId(node.node_id): node.machine.plane for node in nodes})

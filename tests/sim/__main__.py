@@ -11,12 +11,14 @@ from swarm.testing.sim.machine import Level
 from swarm.testing.world import Outcome
 from tests.sim.plants import plants
 from tests.sim.runner import Progress, Setting, run_seeds
+from tests.sim.storm.features.catalog import FEATURES, NONE, RANDOM, select_features
 
 
 def main() -> int:
     """The exit code is 1 when a seed failed."""
     arguments = parse(sys.argv[1:])
-    setting = Setting(*arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle)
+    features = arguments.features or (NONE if arguments.plant else RANDOM)
+    setting = Setting(*arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle, features)
     if arguments.plant:
         seeds = seeds_of(arguments.seed, arguments.seeds or plants.SEEDS_MAX)
         return plants.find_all(arguments.plant, setting, seeds, arguments.jobs)
@@ -59,6 +61,12 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         "--nodes", type=nodes_of, default="3,4", metavar="M,W", help="managers and workers (default: 3,4)"
     )
     parser.add_argument("--minutes", type=float, default=3.0, help="virtual minutes of faults per seed (default: 3)")
+    parser.add_argument(
+        "--features",
+        type=parse_features,
+        metavar="NAME,...",
+        help=f"random (a subset for each seed; the default), none (the default with --plant), all, {', '.join(FEATURES)}",
+    )
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")
     parser.add_argument(
         "--plant",
@@ -85,6 +93,15 @@ def nodes_of(text: str) -> tuple[int, int]:
     if not (comma and managers.isdecimal() and workers.isdecimal() and int(managers)):
         raise argparse.ArgumentTypeError(f"{text!r} is not M,W: one manager at least, and workers, such as 3,2 or 1,0")
     return int(managers), int(workers)
+
+
+def parse_features(text: str) -> str:
+    """Return the argument of `--features` if all of its names are known."""
+    try:
+        select_features(text, seed="")
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return text
 
 
 def plants_of(text: str) -> list[str]:

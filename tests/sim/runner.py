@@ -24,6 +24,7 @@ from attrs import define, field
 
 from swarm.testing.sim.machine import Level
 from swarm.testing.world import Outcome, World, run_world
+from tests.sim.storm.features.catalog import NONE, select_features
 from tests.sim.storm.storm import Storm
 
 TWICE_ONE_IN = 20
@@ -42,6 +43,7 @@ class Setting:
     log: bool = False
     level: str = Level.FRAMES.value
     idle: bool = False
+    features: str = NONE
 
     async def rest(self, world: World) -> None:
         """A story in which nothing happens."""
@@ -55,7 +57,7 @@ class Setting:
         """One seed's story, or its first seconds: a random one, unless another is given or nothing is to happen."""
         if self.idle:
             story = self.rest
-        whole = story or Storm(self.managers, self.workers, self.minutes)
+        whole = story or Storm(self.managers, self.workers, self.minutes, self.features)
 
         async def part(world: World) -> None:
             with trio.move_on_after(until_s):
@@ -78,7 +80,7 @@ class Setting:
         """The command that tells a seed's story again."""
         nodes = f"{self.managers},{self.workers}"
         command = f"python -m tests.sim {shlex.quote(seed)} --nodes {nodes} --minutes {self.minutes:g}"
-        command += " --idle" if self.idle else ""
+        command += " --idle" if self.idle else f" --features {','.join(select_features(self.features, seed)) or NONE}"
         return command if self.level == Level.FRAMES.value else f"{command} --level {self.level}"
 
     def failure(self, outcome: Outcome) -> str:

@@ -32,6 +32,7 @@ from swarm.plan.nodes.liveness import GRACE_PERIODS, JITTER_SHARE_MAX
 from swarm.raft.messages import RaftSnapshot
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
+from swarm.testing.checks.declared import Excuse
 from swarm.testing.checks.files import FileRules
 from swarm.testing.checks.networks import wrong_places
 from swarm.testing.checks.raft import PROMISES as PROMISES  # released here
@@ -68,6 +69,8 @@ class Checkers:
     raft: RaftRules = field(factory=RaftRules)
     slots: SlotRules = field(default=Factory(lambda self: SlotRules(self.latest_clock), takes_self=True))
     files: FileRules = field(factory=FileRules)
+    excuses: list[Excuse] = field(factory=list)
+    """Reasons for which a task may still wait in a converged cluster, such as a start order."""
     _entries: dict[int, bytes] = field(factory=dict)
     """Index to the digest of the entry that was first applied there."""
     _touched: dict[int, list[StoreObject | tuple[Kind, str]]] = field(factory=dict)

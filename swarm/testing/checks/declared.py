@@ -6,7 +6,8 @@ scheduler.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from typing import TypeAlias
 
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Service, Task
@@ -16,8 +17,13 @@ from swarm.model.store.store import Store
 from swarm.testing.checks.room import fits, meets
 from swarm.testing.executor import KIND
 
+Excuse: TypeAlias = Callable[[Task], bool]
+"""Returns whether a task that has not started has a valid reason to wait, other than a lack of capacity."""
 
-def unconverged(store: Store, running: dict[str, set[str]], kinds: Collection[str] = (KIND,)) -> str:
+
+def unconverged(
+    store: Store, running: dict[str, set[str]], kinds: Collection[str] = (KIND,), excuses: Collection[Excuse] = ()
+) -> str:
     """Why the cluster does not match its declared state yet; empty when it does.
 
     `running` maps node ids to the ids of the tasks that run there. `kinds` are the runtimes that `running` covers.
@@ -27,7 +33,7 @@ def unconverged(store: Store, running: dict[str, set[str]], kinds: Collection[st
         if problem:
             return problem
     for service in store.services():
-        problem = service_problem(store, service)
+        problem = service_problem(store, service, excuses)
         if problem:
             return f"{service.spec.name}: {problem}"
     wanted: dict[str, set[str]] = {node: set() for node in running}
@@ -59,14 +65,14 @@ def _node_problem(node: Node) -> str:
     return ""
 
 
-def service_problem(store: Store, service: Service) -> str:
+def service_problem(store: Store, service: Service, excuses: Collection[Excuse] = ()) -> str:
     """Why a service does not match its declared state yet; empty when it does.
 
     Of global services and jobs, a paused node keeps the task that it has, and gets none.
     """
     tasks = [task for task in store.tasks_of_service(service.id) if task.is_live]
     under_way = [task for task in tasks if task.status.state < TaskState.COMPLETE]
-    waiting = [task for task in under_way if _waits_rightly(store, task)]
+    waiting = [task for task in under_way if _waits_rightly(store, task, excuses)]
     places = {
         node.id
         for node in store.nodes()
@@ -115,8 +121,10 @@ def _job_problem(store: Store, service: Service, waiting: list[Task], under_way:
     return f"not completed on {sorted(missing)}" if missing else ""
 
 
-def _waits_rightly(store: Store, task: Task) -> bool:
-    """Whether the task waits for a node, and none has room for it."""
+def _waits_rightly(store: Store, task: Task, excuses: Collection[Excuse]) -> bool:
+    """Return whether the task waits with an excuse, or for a node while none has capacity for it."""
+    if task.status.state < TaskState.RUNNING and any(excuse(task) for excuse in excuses):
+        return True
     return task.status.state <= TaskState.PENDING and not any(fits(store, task, node) for node in store.nodes())
 
 

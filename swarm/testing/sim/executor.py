@@ -65,16 +65,6 @@ class SimExecutor:
         await self._inner.run()
 
 
-class SimSharingExecutor(SimExecutor):
-    """An executor whose images other nodes can get."""
-
-    def __init__(self, inner: SharingExecutor, life: Life) -> None:
-        super().__init__(inner, life)
-        self.mover = inner.mover
-        self.engine_socket = inner.engine_socket
-        self.use_images = inner.use_images
-
-
 class SimNetworkedExecutor(SimExecutor):
     """An executor whose tasks can use the cluster's networks."""
 
@@ -105,3 +95,13 @@ class SimBalancingExecutor(SimNetworkedExecutor):
     async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
         await self._life.check()
         await self._balancing.balance(place, services)
+
+
+class SimSharingExecutor(SimBalancingExecutor):
+    """An executor with networks, whose images other nodes can get."""
+
+    def __init__(self, inner: SharingExecutor, life: Life) -> None:
+        super().__init__(inner, inner, inner, life)
+        self.mover = inner.mover
+        self.engine_socket = inner.engine_socket
+        self.use_images = inner.use_images

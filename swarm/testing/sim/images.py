@@ -1,29 +1,31 @@
-"""Simulated engines whose images nodes pass to each other. Enable them in a world with
+"""Simulated container engines with networks, and with images that nodes pass to each other. Enable them in a world with
 
 world.executors = sharing_images(world)
 
 A `build` puts an image into a machine's engine. A checker sees each deletion: no image that a revision needs may lose its last
-copy.
+copy. `EngineHooks` extends the engines, for example with volumes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Protocol
 
 import trio
+from attrs import define, field
 
 from swarm.ca.credentials import Credentials
 from swarm.executors.abilities import ClusterImages
-from swarm.executors.base import Executor, ExecutorError
+from swarm.executors.base import Executor, ExecutorError, Running, Workload
 from swarm.model.image import with_tag
 from swarm.model.specs import ContainerSpec, NodeDescription
 from swarm.plan.images.needs import digest_in, needs_of
 from swarm.ports.entropy import SeededEntropy
-from swarm.testing.executor import SimulatedController, SimulatedExecutor
+from swarm.testing.executor import SimulatedController, SimulatedTask
+from swarm.testing.sim.containers import KIND as KIND
+from swarm.testing.sim.containers import ContainerController, SimulatedContainers
 from swarm.testing.sim.machine import SimMachine, simulated_executors
 
-KIND = "docker"
 PORT = 4243
 TRANSFER_S = (0.1, 3.0)
 DELETION_S = (0.1, 5.0)
@@ -39,6 +41,20 @@ class World(Protocol):
     """The `Checkers`, which know what is committed and take violations."""
 
 
+@define
+class EngineHooks:
+    """Extensions to the engines of all machines in a world."""
+
+    orders: dict[str, Callable[..., Awaitable[dict[str, Any]]]] = field(factory=dict)
+    """Handlers for more orders to the transfer process, by name. Each is called as `handler(machine, **order)`."""
+    before_prepare: list[Callable[[SimMachine, Workload], Awaitable[None]]] = field(factory=list)
+    """Called before each attempt to prepare a container. May raise `ExecutorError` or `TemporaryError`."""
+    before_start: list[Callable[[SimMachine, Workload], Awaitable[None]]] = field(factory=list)
+    """Called before each attempt to start a container that has not started yet. May raise the same errors."""
+    on_start: list[Callable[[SimMachine, SimulatedTask], None]] = field(factory=list)
+    """Called once for each container, at the instant at which it starts to run."""
+
+
 def build(machine: SimMachine, name: str, digest: str) -> None:
     """What `docker build` does. Every build has a digest of its own."""
     machine.images[digest] = {
@@ -49,9 +65,10 @@ def build(machine: SimMachine, name: str, digest: str) -> None:
 class SimMover:
     """`ports.image_mover.ImageMover` for one run of a daemon."""
 
-    def __init__(self, machine: SimMachine, world: World) -> None:
+    def __init__(self, machine: SimMachine, world: World, hooks: EngineHooks | None = None) -> None:
         self._machine = machine
         self._world = world
+        self._hooks = hooks or EngineHooks()
 
     def has_images(self) -> bool:
         return bool(self._machine.images)
@@ -66,6 +83,8 @@ class SimMover:
     async def ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:
         await trio.lowlevel.checkpoint()
         images = self._machine.images
+        if do in self._hooks.orders:
+            return await self._hooks.orders[do](self._machine, **order)
         if do == "held":
             return {"images": [*images.values()], "port": PORT, "is_full": False}
         if do == "offer":
@@ -80,7 +99,11 @@ class SimMover:
             return {"images": [{**image, "names": [image["name"]]} for id, image in images.items() if id not in used]}
         if do == "remove":
             return {"gone": await self._forget(order["image"]["id"])}
-        return {}
+        if do == "needed":
+            return {}
+        # An empty result means success, so ignoring an order would let the daemon believe that it was carried out.
+        self._world.checkers.fail(f"the simulated engine of {self._machine.name} does not know the order {do!r}")
+        return {"error": f"unknown order {do}", "kind": "refused"}
 
     async def _bring(self, image: str, holders: list[str]) -> dict[str, Any]:
         name, _, digest = image.partition("@")
@@ -108,14 +131,47 @@ def _digest(runtime: object) -> str:
     return digest_in(runtime.image) if isinstance(runtime, ContainerSpec) else ""
 
 
-class SharingExecutor(SimulatedExecutor):
-    """The executor `docker`, whose tasks need their images."""
+class SharingController(ContainerController):
+    """A container that needs its image, and calls the engine's hooks."""
+
+    def __init__(self, executor: SharingExecutor, workload: Workload) -> None:
+        super().__init__(executor.machine.tasks, workload)
+        self._executor = executor
+
+    async def prepare(self) -> None:
+        """Fetch the image from another node, if it was built in the cluster."""
+        runtime, cluster = self._workload.spec.task.runtime, self._executor.cluster
+        assert isinstance(runtime, ContainerSpec), "the executor accepts only containers"
+        if digest_in(runtime.image) and (cluster is None or await cluster.bring(runtime.image) is None):
+            raise ExecutorError(f"no node has image {runtime.image}")
+        for hook in self._executor.hooks.before_prepare:
+            await hook(self._executor.machine, self._workload)
+        await super().prepare()
+
+    async def start(self) -> Running:
+        """Start the container, unless a hook refuses."""
+        task = self._known()
+        if task is None or task.started_at is None:
+            for hook in self._executor.hooks.before_start:
+                await hook(self._executor.machine, self._workload)
+        return await super().start()
+
+    def _begin(self, task: SimulatedTask) -> None:
+        super()._begin(task)
+        for hook in self._executor.hooks.on_start:
+            hook(self._executor.machine, task)
+
+
+class SharingExecutor(SimulatedContainers):
+    """The executor `docker` with networks, images and hooks."""
 
     engine_socket = "simulated"
 
-    def __init__(self, machine: SimMachine, world: World) -> None:
-        super().__init__(machine.tasks, KIND)
-        self.mover = SimMover(machine, world)
+    def __init__(self, machine: SimMachine, world: World, hooks: EngineHooks | None = None) -> None:
+        super().__init__(machine.tasks)
+        self.machine = machine
+        self.hooks = hooks or EngineHooks()
+        self.mover = SimMover(machine, world, self.hooks)
         self.cluster: ClusterImages | None = None
 
     def use_images(self, images: ClusterImages) -> None:
@@ -127,20 +183,10 @@ class SharingExecutor(SimulatedExecutor):
         described = await super().describe(base)
         return described if self.cluster is None else self.cluster.described(described)
 
-    def controller(self, workload: Any) -> SimulatedController:
-        """One that gets its image first."""
-        made = super().controller(workload)
-        prepare, image = made.prepare, workload.spec.task.runtime.image
-
-        async def prepare_with_image() -> None:
-            if digest_in(image) and (self.cluster is None or await self.cluster.bring(image) is None):
-                raise ExecutorError(f"no node has image {image}")
-            await prepare()
-
-        made.prepare = prepare_with_image  # type: ignore[method-assign]
-        return made
+    def _new_controller(self, workload: Workload) -> SimulatedController:
+        return SharingController(self, workload)
 
 
-def sharing_images(world: World) -> Callable[[SimMachine], Iterable[Executor]]:
+def sharing_images(world: World, hooks: EngineHooks | None = None) -> Callable[[SimMachine], Iterable[Executor]]:
     """The executors of a world whose nodes pass images on: the usual one for processes, and one for containers."""
-    return lambda machine: (*simulated_executors(machine), SharingExecutor(machine, world))
+    return lambda machine: (*simulated_executors(machine), SharingExecutor(machine, world, hooks))

@@ -138,12 +138,12 @@ class SimPorts:
         return Executors({executor.kind: self._of_this_run(executor) for executor in made}, {})
 
     def _of_this_run(self, executor: Executor) -> Executor:
+        if isinstance(executor, SharingExecutor):
+            return SimSharingExecutor(executor, self.life)
         if isinstance(executor, Networking):
             if isinstance(executor, Balancing):
                 return SimBalancingExecutor(executor, executor, executor, self.life)
             return SimNetworkedExecutor(executor, executor, self.life)
-        if isinstance(executor, SharingExecutor):
-            return SimSharingExecutor(executor, self.life)
         return SimExecutor(executor, self.life)
 
     def image_mover(self, executor: SharesImages, state: StateDir) -> ImageMover:

@@ -2,11 +2,15 @@
 
 Everything is drawn from the world's entropy, so the seed is the whole story. Clients write and read registers all the while;
 their history must be linearizable. In one story of three all managers are lost in the middle, for good.
+
+The product's other features plug in through `features.base.Feature`. They add options to the services that are drawn here, and
+operator actions and faults of their own.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
 from attrs import Factory, define, evolve, field
@@ -38,7 +42,8 @@ from swarm.plan.nodes.liveness import period_for
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.checks.declared import service_problem
 from swarm.testing.executor import Script
-from swarm.testing.faults import draw_faults, heal, manager, remove
+from swarm.testing.faults import FAULTS, draw_faults, heal, manager, remove
+from swarm.testing.sim.machine import SimMachine
 from swarm.testing.world import World
 from swarm.wire.messages.control import (
     CreateService,
@@ -53,6 +58,8 @@ from swarm.wire.messages.control import (
 )
 from tests.sim.storm import limits, locking, poison
 from tests.sim.storm.disasters import founded_anew, restored, take_backup
+from tests.sim.storm.features.base import Action, NothingToPickError, Story
+from tests.sim.storm.features.catalog import FEATURES, NONE, select_features
 from tests.sim.storm.files import Files
 from tests.sim.storm.registers import Registers
 
@@ -76,6 +83,10 @@ MACHINE = ("gpu=card-0", "gpu=card-1", "seat=3")
 """What every machine has beside its four cores and eight GiB."""
 RUNTIME_FAILS_ONE_IN = 12
 """Tasks, while all else fails as well."""
+FIRST_SERVICES = 3
+"""Services that a story with features starts with, so that even a short one has something to act on."""
+ACTIONS_S = 3.0
+"""Longest pause between the starts of two operator actions of the features."""
 NOTHING = ResourceRequirements()
 SCARCE = (
     (ResourceRequirements(reservations=Resources(nano_cpus=2 * NANO_CPUS_PER_CORE)), (), 0),
@@ -95,18 +106,29 @@ class Storm:
     managers: int = 3
     workers: int = 4
     minutes: float = 3.0
-    calm: bool = False
+    features: str = NONE
+    """The argument of `select_features`."""
+    story: Story = field(init=False)
     registers: Registers = field(factory=Registers)
     files: Files = field(default=Factory(lambda self: Files(self.registers), takes_self=True))
 
     async def __call__(self, world: World) -> None:
         """The story."""
+        names = select_features(self.features, world.seed)
+        self.story = Story(world, [FEATURES[name] for name in names])
+        for name in names:
+            world.checkers.probe(f"feature {name}")
         with limits.drawn(world), poison.bugs():
             await self._tell(world)
 
     async def _tell(self, world: World) -> None:
         world.script = lambda workload: self._script(world, workload)
         world.generic = MACHINE
+        world.on_machine = self._equip
+        features = self.story.features
+        for feature in features:
+            feature.before_boot()
+            world.checkers.excuses.append(feature.excuses)
         with trio.move_on_after(120.0) as booting:
             await world.boot(self.managers, self.workers)
         if booting.cancelled_caught:
@@ -115,17 +137,24 @@ class Storm:
             return
         await world.compact_often(max(SNAPSHOT_INTERVAL, len(world.nodes)), KEPT_ENTRIES)
         await self.files.begin(world)
+        for feature in features:
+            await feature.after_boot()
+        for _ in range(FIRST_SERVICES if features else 0):
+            await self._attempt(partial(self._create, world))
         disaster = world.entropy.integer(1, 6)
+        if self.story.restores_backup:
+            disaster = 1
         if disaster > 2:
             await self._storm(world, self.minutes)
         else:
             await self._storm(world, self.minutes / 2)
             await self._lose_all_managers(world, from_backup=disaster == 1)
             await self._storm(world, self.minutes / 2)
-        self.calm = True
+        self.story.is_calm = True
         await heal(world, self._activate_all)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cure, world)
+            await self._heal_features()
             # It wants no tasks, so that all is what was declared though the orchestrators fail on it. Its number is none of the
             # storm's, whose poison may still be there.
             await world.ask(manager(world), CreateService(poison.poisonous("orchestrator", POISON_MAX + 1, replicas=0)))
@@ -135,9 +164,20 @@ class Storm:
         await self._change_all(world)
         await self._drain_one(world)
         await self._lose_one(world)
+        await self._heal_features()  # the lost machine may have been replaced
         await world.converge(CONVERGE_S)
         self.registers.judge(world)
         self.files.judge(world)
+        for feature in features:
+            await feature.check()
+
+    def _equip(self, machine: SimMachine) -> None:
+        for feature in self.story.features:
+            feature.equip(machine)
+
+    async def _heal_features(self) -> None:
+        for feature in self.story.features:
+            await feature.heal()
 
     async def _cure(self, world: World) -> None:
         """Remove what planners fail on, also what somebody had asked for before and comes late."""
@@ -205,7 +245,7 @@ class Storm:
                 mode = Replicated(max(0, mode.replicas - 1))
             while True:
                 service = (await world.ask(manager(world), GetService(view.service.id))).service
-                task = evolve(service.spec.task, runtime=ProcessSpec(("work", "at last")))
+                task = evolve(service.spec.task, runtime=evolve(service.spec.task.runtime, command=("work", "at last")))
                 spec = evolve(service.spec, task=task, mode=mode)
                 try:
                     await world.ask(manager(world), UpdateService(service.id, service.version, spec))
@@ -230,16 +270,19 @@ class Storm:
         """What is said to be done is."""
         store = world.checkers.store
         service = store.service(id)
-        problem = "it is gone" if service is None else service_problem(store, service)
+        problem = "it is gone" if service is None else service_problem(store, service, world.checkers.excuses)
         if problem:
             world.checkers.fail(f"who waited for service {id} was told that it is done: {problem}")
 
     async def _storm(self, world: World, minutes: float) -> None:
         """Everybody at work while everything breaks."""
+        faults = dict(FAULTS)
+        for feature in self.story.features:
+            faults.update(feature.faults())
         with trio.move_on_after(minutes * 60.0):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._change, world)
-                nursery.start_soon(draw_faults, world)
+                nursery.start_soon(draw_faults, world, faults)
                 nursery.start_soon(self._watch, world)
                 nursery.start_soon(self.files.operate, world)
                 nursery.start_soon(self.files.read, world)
@@ -248,6 +291,8 @@ class Storm:
                     nursery.start_soon(locking.operate, world)
                 for number in range(CLIENTS):
                     nursery.start_soon(self.registers.client, world, f"c{number}")
+                if self.story.features:
+                    nursery.start_soon(self._run_feature_actions)
 
     async def _lose_all_managers(self, world: World, *, from_backup: bool) -> None:
         await heal(world, self._activate_all)
@@ -256,22 +301,33 @@ class Storm:
             await founded_anew(world)
             return
         world.fault("restored")
-        backup = await take_backup(world)
-        await self._storm(world, BACKUP_AGE_MIN)
-        await heal(world, self._activate_all)
+        if self.story.backups:
+            backup = self.story.draw.pick(self.story.backups)
+        else:
+            backup = await take_backup(world)
+            await self._storm(world, BACKUP_AGE_MIN)
+            await heal(world, self._activate_all)
         await restored(world, backup)
         self.registers.restored(world)
         self.files.restored(world)
+        for feature in self.story.features:
+            feature.restored()
 
     def _script(self, world: World, workload: Workload) -> Script:
-        draw = world.entropy.uniform
+        script = self._draw_script(world, workload)
+        for feature in self.story.features:
+            script = feature.script(workload, script)
+        return script
+
+    def _draw_script(self, world: World, workload: Workload) -> Script:
+        draw, is_calm = world.entropy.uniform, self.story.is_calm
         script = Script(prepare_s=draw(0, 0.5), start_s=draw(0, 0.5), stop_s=draw(0, 1))
-        if not self.calm and world.entropy.integer(1, RUNTIME_FAILS_ONE_IN) == 1:
+        if not is_calm and world.entropy.integer(1, RUNTIME_FAILS_ONE_IN) == 1:
             script = self._failing(world, script)
-        name = workload.spec.name
+        name = workload.spec.name.rpartition("_")[2]  # without its stack
         if name.startswith("job"):
-            return evolve(script, runs_s=draw(0.1, 20), exit_code=0 if self.calm else world.entropy.integer(0, 1))
-        if self.calm or not name.startswith("crashy"):
+            return evolve(script, runs_s=draw(0.1, 20), exit_code=0 if is_calm else world.entropy.integer(0, 1))
+        if is_calm or not name.startswith("crashy"):
             return script
         return evolve(script, runs_s=draw(1, 40), exit_code=world.entropy.integer(0, 1))
 
@@ -296,6 +352,34 @@ class Storm:
                 await act(world)
             except SwarmError as error:
                 world.checkers.probe(f"refused {error.code.value}")
+
+    async def _run_feature_actions(self) -> None:
+        """Run the features' operator actions until cancelled. They overlap, like the commands of several operators."""
+        draw = self.story.draw
+        # The feature is drawn first, so that one with many commands does not crowd out the others.
+        groups = [[self._reconfigure], *filter(None, (feature.actions() for feature in self.story.features))]
+        async with trio.open_nursery() as nursery:
+            while True:
+                await trio.sleep(draw.uniform(0.0, ACTIONS_S))
+                nursery.start_soon(self._attempt, draw.pick(draw.pick(groups)))
+
+    async def _attempt(self, action: Action) -> None:
+        """Run an action, and count how it ended."""
+        name = getattr(action, "func", action).__qualname__
+        try:
+            await action()
+        except NothingToPickError:
+            return
+        except SwarmError as error:
+            self.story.world.checkers.probe(f"{name} {error.code.value}")
+        else:
+            self.story.world.checkers.probe(name)
+
+    async def _reconfigure(self) -> None:
+        """Let one feature draw its options again for a service that exists."""
+        feature = self.story.draw.pick(self.story.features)
+        service = feature.pick_service(lambda spec: not spec.name.startswith(poison.COMMAND))
+        await self.story.update(service.spec.name, feature.configure)
 
     async def _watch(self, world: World) -> None:
         """Wait for a service as the command line does, and lose patience (Ctrl-C)."""
@@ -341,7 +425,7 @@ class Storm:
         spec = ServiceSpec(
             f"{kind}-{draw.new()[:6]}", task, mode, update=update, ports=ports, replace_after_s=draw.uniform(1, 20)
         )
-        await world.ask(manager(world), CreateService(spec))
+        await self.story.ask(CreateService(self.story.configure(spec)))
 
     async def _poison(self, world: World) -> None:
         """Declare what a planner fails on."""
@@ -368,14 +452,14 @@ class Storm:
                 return
             spec = evolve(service.spec, mode=Replicated(world.entropy.integer(0, REPLICAS_MAX)))
         else:
-            runtime = ProcessSpec(("work", world.entropy.new()[:6]))
+            runtime = evolve(service.spec.task.runtime, command=("work", world.entropy.new()[:6]))
             spec = evolve(service.spec, task=evolve(service.spec.task, runtime=runtime))
-        await world.ask(manager(world), UpdateService(service.id, service.version, spec))
+        await self.story.ask(UpdateService(service.id, service.version, spec))
 
     async def _remove(self, world: World) -> None:
         services = await world.ask(manager(world), ListServices())
         if services:
-            await world.ask(manager(world), RemoveService(services[0].service.id))
+            await self.story.ask(RemoveService(services[0].service.id))
 
     async def _availability(self, world: World) -> None:
         view = await self._node(world)

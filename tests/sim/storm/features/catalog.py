@@ -1,0 +1,40 @@
+"""All features of the random story, and the subset that a seed enables."""
+
+from __future__ import annotations
+
+from tests.sim.storm.features.at_most_one import AtMostOne
+from tests.sim.storm.features.base import Draw, Feature
+from tests.sim.storm.features.containers import Containers
+
+FEATURES: dict[str, type[Feature]] = {
+    feature.name: feature
+    for feature in (
+        Containers,
+        AtMostOne,
+    )
+}
+"""In the order in which they configure a service."""
+NONE, RANDOM, ALL = "none", "random", "all"
+
+
+def select_features(choice: str, seed: str) -> list[str]:
+    """Return the names of the enabled features, with those that they require, in catalog order.
+
+    `choice` is a comma-separated list of names, `none`, `all` and `random`; the last enables each feature for half of the seeds.
+    Raises `ValueError` for an unknown name.
+    """
+    chosen: set[str] = set()
+    for word in choice.split(","):
+        if word == RANDOM:
+            # One stream per feature, so that adding a feature does not change which of the others a seed enables.
+            chosen.update(name for name in FEATURES if Draw(f"feature {name} {seed}").one_in(2))
+        elif word == ALL:
+            chosen.update(FEATURES)
+        elif word in FEATURES:
+            chosen.add(word)
+        elif word != NONE:
+            raise ValueError(f"unknown feature {word!r}; choose from {', '.join((NONE, RANDOM, ALL, *FEATURES))}")
+    for name in reversed(FEATURES):
+        if name in chosen:
+            chosen.update(FEATURES[name].requires)
+    return [name for name in FEATURES if name in chosen]
