@@ -1,0 +1,303 @@
+"""Pin the keys that each command prints with `--format json`. Keys may be added, but never removed or retyped.
+
+Every command runs in this process against `SampleDaemon`, once for each member of a union, and the shapes of its output are
+merged. In `json_keys.txt`, `*` stands for any key of a map, and `type=process` for a value of `type` that names a variant.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Callable, Iterator
+from contextlib import redirect_stdout
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import click
+import pytest
+from typer.main import get_command
+
+from swarm.cli import app
+from swarm.commands import drill, images, importing, rebalance
+from swarm.commands.local import log, replay
+from swarm.commands.stacks import stack
+from swarm.executors.docker.connection.engine import Engine
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Service
+from swarm.model.specs import ContainerSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
+from swarm.model.store.store import Store
+from swarm.plan.drills import DrillReport
+from swarm.plan.images.logins import LABEL as REGISTRY_LABEL
+from swarm.plan.replay import Replayed
+from swarm.ports.storage import logins
+from swarm.wire import client
+from swarm.wire.messages.control import GetService
+from swarm.wire.messages.doctor import Examination
+from swarm.wire.messages.rebalance import BeginMove
+from swarm.wire.messages.secrets import FileView
+from tests.released.sample_daemon import NAME, SampleDaemon
+from tests.released.schema import ROOTS, Record, Schema, check_pinned, find_breaking_changes
+from tests.released.test_released import offered
+
+JSON_KEYS = Path(__file__).parents[1] / "testdata" / "json_keys.txt"
+
+COMMAND_LINES = """
+ca rotate --detach
+ca show
+cluster inspect
+cluster update --task-history-limit 1
+config create x file
+config inspect x
+config ls
+config rm x
+config update x file --detach
+context ls
+context show --socket context:x
+doctor
+drill worker --yes
+events
+image ls
+image prune
+image push x --detach
+image receive --detach
+image rm x
+import docker --host unix:///absent
+log
+network create x
+network inspect x
+network ls
+network rm x
+node activate x
+node demote x
+node drain x --detach
+node drain x --plan
+node fence x --yes
+node inspect x
+node ls
+node pause x
+node promote x
+node ps x
+node rm x
+node rotate-key x
+node update x --label-add a=b
+rebalance
+rebalance --plan
+registry login registry.example --username x --refresh-command true
+registry logout registry.example
+registry ls
+replay
+secret create x file
+secret inspect x
+secret ls
+secret rm x
+secret update x file --detach
+stack config -f compose.yaml
+stack deploy new -f compose.yaml --resolve-image never --plan
+stack down x
+stack export x
+stack logs x
+stack ls
+stack ps x
+stack rm x
+stack services x
+stack up new -f compose.yaml --resolve-image never --plan
+status
+svc create --name x --detach -- true
+svc create --name x --plan -- true
+svc history x
+svc inspect x
+svc logs x
+svc ls
+svc ps x
+svc rm x --detach
+svc rollback x --detach
+svc run x --detach
+svc runs x
+svc scale x=2 --detach
+svc update x --label-add a=b --detach
+svc update x --label-add a=b --plan
+svc why x
+task inspect x
+task ls
+token ls
+token manager
+token manager --uses 1
+token rm x
+token worker
+token worker --uses 1
+unlock-key
+user add x --role admin
+user invite x
+user ls
+user rm x
+user update x --role admin
+volume create x --driver x
+volume create x --home x
+volume inspect x
+volume ls
+volume move x x --detach
+volume rm x
+volume update x --availability drain
+volume update x --copies 1
+what-if add 1
+what-if deploy new -f compose.yaml
+what-if drain x
+what-if lose x
+""".strip().splitlines()
+"""At least one line for each command with `--format`, and one more for each flag that selects a different document."""
+
+_IN_STACK = {(ServiceSpec, "labels"): {STACK_LABEL: NAME}}
+_PLAIN_SERVICE = SimpleNamespace(service=Service(NAME, ServiceSpec(NAME, TaskSpec(ContainerSpec(NAME)))))
+VALUES: dict[str, dict[Any, Any]] = {
+    "doctor": {(Examination, "is_done"): True},
+    "drill": {(DrillReport, "is_over"): True},
+    "rebalance": {BeginMove: [..., None]},
+    "registry ls": {(FileView, "labels"): {REGISTRY_LABEL: NAME}},
+    "stack": _IN_STACK,
+    # The Compose specification defines this document, and tests/commands/compose checks it key by key.
+    "stack export": {
+        (Service, "spec"): ServiceSpec("x_x", TaskSpec(ContainerSpec("x")), labels={STACK_LABEL: NAME}),
+    },
+    "svc runs": {(ServiceSpec, "mode"): ReplicatedJob()},
+    "svc scale": {(ServiceSpec, "mode"): Replicated()},
+    "svc update": {GetService: [_PLAIN_SERVICE]},
+}
+"""Values that a command needs in order to print its result, keyed by the start of its command line."""
+
+
+@pytest.fixture
+def local_samples(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Replace what commands get from elsewhere than the daemon (files, the engine, the network), and their waiting."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SWARM_SOCKET", str(tmp_path / "absent.sock"))
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/absent-engine.sock")
+    monkeypatch.setattr("sys.stdin", io.StringIO())
+    (tmp_path / "file").write_text("content")
+    (tmp_path / "compose.yaml").write_text("services: {x: {image: x}}")
+    sample = SampleDaemon(0, {}).make_sample
+    port = drill.Asked(NAME, NAME, 1)
+    replacements: list[tuple[object, str, Callable[..., object]]] = [
+        (logins, "names", lambda: [NAME]),
+        (logins, "load", lambda name: logins.Login(name, NAME, NAME, (NAME,), 0.0, None)),
+        (log, "read", lambda _: (Store(), [SimpleNamespace(index=1)])),
+        (log, "_described", lambda *_: [sample(log.LoggedEntry)]),
+        (replay, "_replayed", lambda *_: [sample(Replayed)]),
+        (Engine, "ask", lambda *_, **__: [{"stream": images.LOADED + NAME}]),
+        (images, "offer", lambda *_, **__: SimpleNamespace(digest=NAME)),
+        (importing.OldSwarm, "__init__", lambda *_: None),
+        (importing.OldSwarm, "read", lambda _: None),
+        (importing, "moved", lambda _: []),
+        (importing._Import, "run", lambda *_: [sample(importing.ImportResult)]),
+        (drill, "_ports", lambda *_: [port]),
+        (drill.Asked, "succeeds", lambda _: True),
+        (drill, "pause", lambda _: None),
+        (rebalance, "_follow", lambda *_: None),
+        (stack, "wait_for_service", lambda *_, **__: None),
+    ]
+    for owner, name, replacement in replacements:
+        monkeypatch.setattr(owner, name, replacement)
+
+
+def run_variants(command: click.Command, line: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    """Yield the JSON documents that a command line prints, for every member of the unions in its replies."""
+    options, separator, program = line.partition(" -- ")
+    words = f"{options} --format json{separator}{program}".split()
+    values = {key: value for start in VALUES if line.startswith(start) for key, value in VALUES[start].items()}
+    variant, variant_count = 0, 1
+    while variant < variant_count:
+        daemon = SampleDaemon(variant, values)
+        monkeypatch.setattr(client, "LocalClient", lambda _, daemon=daemon: daemon)
+        stdout = io.TextIOWrapper(io.BytesIO(), write_through=True)
+        exit_code = None
+        with redirect_stdout(stdout):
+            try:
+                command.main(words, standalone_mode=False)
+            except SystemExit as error:  # samples contain errors, which commands report after their output
+                exit_code = error.code
+        text = stdout.buffer.getvalue().decode().strip()
+        assert text or not exit_code, f"swarm {line} failed without output: see its stderr, and add to VALUES"
+        while text:
+            document, end = json.JSONDecoder().raw_decode(text)
+            yield document
+            text = text[end:].lstrip()
+        variant, variant_count = variant + 1, max(variant_count, daemon.variant_count)
+
+
+def describe_outputs(outputs: dict[str, list[Any]]) -> Schema:
+    """Return the schema of the documents that each command line printed. Objects of the same shape share a record."""
+    schema: Schema = {}
+
+    def describe(values: list[Any], key: str) -> str:
+        present = [value for value in values if value is not None]
+        kinds = {_SCALARS[type(value)] for value in present if type(value) in _SCALARS}
+        if arrays := [value for value in present if isinstance(value, list)]:
+            kinds.add(f"[{describe([item for array in arrays for item in array], key)}]")
+        if objects := [value for value in present if isinstance(value, dict)]:
+            kinds.add(describe_objects(objects, key))
+        return " | ".join(sorted(kinds)) or "nothing"
+
+    def describe_objects(objects: list[dict[str, Any]], key: str) -> str:
+        members: dict[str, list[Any]] = {}
+        for one in objects:
+            for name, value in one.items():
+                is_variant = name == "type" and key in ("runtime", "mode")
+                pinned = f"type={value}" if is_variant else "*" if name in _MAP_KEYS else name
+                members.setdefault(pinned, []).append(value)
+        if list(members) == ["*"]:
+            return f"{{*: {describe(members['*'], key)}}}"
+        record = Record("object", {name: describe(members[name], name) for name in sorted(members)})
+        label = next((label for label, known in schema.items() if known == record), None)
+        if label is None:
+            label, number = key, 1
+            while label in schema:
+                number += 1
+                label = f"{key}_{number}"
+            schema[label] = record
+        return f"<{label}>"
+
+    roots = {line: describe(documents, _make_label(line)) for line, documents in outputs.items()}
+    return schema | {ROOTS: Record(ROOTS, roots)}
+
+
+_SCALARS = {str: "string", int: "number", float: "number", bool: "boolean"}
+_MAP_KEYS = (NAME, STACK_LABEL, REGISTRY_LABEL)
+
+
+def _make_label(line: str) -> str:
+    return "_".join(word.strip("-").replace("-", "_") for word in line.split()[:2])
+
+
+@pytest.mark.usefixtures("local_samples")
+def test_json_keys_are_only_added(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    command = get_command(app)
+    outputs = {line: list(run_variants(command, line, monkeypatch)) for line in COMMAND_LINES}
+    silent = [line.split()[:2] for line, documents in outputs.items() if not any(documents)]
+    assert silent == [["registry", "login"], ["registry", "logout"]], "an empty document pins no keys"
+    check_pinned(JSON_KEYS, describe_outputs(outputs), rewrite=request.config.getoption("--rewrite"))
+
+
+def test_every_command_with_a_format_option_is_covered() -> None:
+    commands = {flag.removesuffix(" --format") for flag in offered(get_command(app)) if flag.endswith(" --format")}
+    # `service` is a hidden alias of `svc`.
+    commands = {
+        command.replace("service ", "svc ", 1) if command.startswith("service ") else command for command in commands
+    }
+    uncovered = {name for name in commands if not any(f"{line} ".startswith(f"{name} ") for line in COMMAND_LINES)}
+    assert len(commands) > 90
+    assert uncovered == set(), "add these to COMMAND_LINES, then run with --rewrite"
+
+
+@pytest.mark.parametrize(
+    ("document", "problems"),
+    [
+        ([{"name": "a", "mode": {"type": "global", "added": 1}}], []),
+        ([{"mode": {"type": "global"}}], ["ls: name was removed or renamed"]),
+        ([{"name": 1, "mode": {"type": "global"}}], ["ls: name changed from `string` to `number`"]),
+        ([{"name": "a", "mode": {"type": "Global"}}], ["mode: type=global was removed or renamed"]),
+        ({"name": "a", "mode": {"type": "global"}}, ["roots: ls changed from `[<ls>]` to `<ls>`"]),
+    ],
+)
+def test_only_an_added_key_is_compatible(document: Any, problems: list[str]) -> None:
+    pinned = describe_outputs({"ls": [[{"name": "a", "mode": {"type": "global"}}]]})
+    assert find_breaking_changes(pinned, describe_outputs({"ls": [document]})) == problems
