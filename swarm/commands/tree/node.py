@@ -68,7 +68,7 @@ def node_drain(
     plan: Annotated[bool, typer.Option("--plan", help="Show where the tasks would go; change nothing")] = False,
     stop_pinned: Annotated[
         bool,
-        typer.Option("--stop-pinned", help="Stop what fits on no other node; it starts again when this one is active"),
+        typer.Option("--stop-pinned", help="Also stop running jobs, and tasks that fit on no other node"),
     ] = False,
 ) -> None:
     """Move all tasks elsewhere and place no new ones."""

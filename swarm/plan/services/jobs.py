@@ -10,8 +10,10 @@ its task of a global job.
 The end of a task costs a look at its slot, however many slots the job has, since the planner remembers the active
 slots. When it does not know them, it examines a limited number of slots per call.
 
-If a task's node is lost or drained, the task runs again elsewhere. On a drained node the old task must stop first, so
-two tasks of one slot never run at the same time, unless the first one's node is lost.
+If a task's node is lost, the task runs again elsewhere. A drain lets a task that has started run to completion, because
+stopping it discards its work and it may fit on no other node. A task that has not started, or whose node is drained with
+`--stop-pinned`, stops before its replacement starts. So two tasks of one slot never run at the same time, unless the first
+one's node is lost.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from enum import Enum
 
 from attrs import evolve
 
+from swarm.model.changes import Advance
 from swarm.model.objects import Node, Service, Task
 from swarm.model.reasons import ReasonCode
 from swarm.model.specs import GlobalJob, ReplicatedJob
@@ -185,7 +188,9 @@ def _plan_nodes(ctx: ServiceContext, slots: Mapping[SlotId, Collection[Task]]) -
             continue
         slot = _current(ctx, slot_id, tasks)
         standing = standing_of(ctx, ctx.view.node(slot.node))
-        if evict(ctx, slot, standing) or standing in (Standing.SILENT, Standing.PAUSED):
+        # The eviction of the slot waits until its task has finished.
+        is_finishing = any(_may_finish(ctx, task) for task in slot.live)
+        if (not is_finishing and evict(ctx, slot, standing)) or standing in (Standing.SILENT, Standing.PAUSED):
             continue
         if repair_slot(ctx, slot) is SlotProgress.FREE and standing is Standing.OPEN:
             name = ctx.name_of(slot.node)
@@ -249,7 +254,13 @@ def repair_slot(ctx: ServiceContext, slot: Slot) -> SlotProgress:
 
 def _keep(ctx: ServiceContext, slot: Slot, task: Task, work: Repair) -> SlotProgress:
     """Promote the task, or run it again elsewhere. If its node can be reached, it stops first."""
-    if slot.node or ctx.place(task.node_id) is NodeCondition.FINE:
+    if _may_finish(ctx, task):
+        node = ctx.name_of(task.node_id)
+        work.wait(task, f"node {node} is being drained; job {ctx.spec.name} runs to completion first")
+        wake_at_loss(ctx, slot, task)
+    elif slot.node or ctx.place(task.node_id) is NodeCondition.FINE:
+        if task.has_reason(ReasonCode.WAITING) and task.status.state >= TaskState.STARTING:
+            work.changes.append(Advance(task.id, reason=because(ReasonCode.PLACED, "its node is available again")))
         if task.desired is TaskState.READY:
             promote(ctx, slot, task, work)
         if not slot.node:
@@ -260,3 +271,10 @@ def _keep(ctx: ServiceContext, slot: Slot, task: Task, work: Repair) -> SlotProg
         stay(ctx, task, "run again", work)
         return SlotProgress.FAILED if ctx.place(task.node_id) is NodeCondition.DRAINED else SlotProgress.ACTIVE
     return SlotProgress.ACTIVE
+
+
+def _may_finish(ctx: ServiceContext, task: Task) -> bool:
+    """Return whether the task has started on a node that is now drained, and the drain has to wait for it."""
+    # A STARTING task already executes its program; only its first health check is outstanding.
+    has_started = TaskState.STARTING <= task.status.state <= TaskState.RUNNING
+    return has_started and ctx.place(task.node_id) is NodeCondition.DRAINED and not ctx.stops_stuck(task.node_id)

@@ -9,10 +9,11 @@ from attrs import evolve
 
 from swarm.model.changes import Advance, Create
 from swarm.model.events import Event
-from swarm.model.ids import TaskId, Version
+from swarm.model.ids import NodeId, TaskId, Version
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import GlobalJob, Mode, Placement, ReplicatedJob, RestartPolicy
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
+from swarm.plan.progress.drain import drain_progress
 from swarm.plan.services import jobs
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.jobs import JobsPlanner, SlotProgress, repair_slot
@@ -151,7 +152,7 @@ def test_a_removed_job_leaves_nothing() -> None:
     assert not list(world.store.tasks())
 
 
-def test_a_drained_node_s_task_is_stopped_and_then_run_elsewhere() -> None:
+def test_task_that_has_not_started_on_a_drained_node_is_stopped_and_runs_elsewhere() -> None:
     """In SwarmKit, jobs on DOWN and DRAIN nodes were not moved."""
     world = world_with(ReplicatedJob(1, 1), nodes="a b")
     world.settle()
@@ -164,6 +165,74 @@ def test_a_drained_node_s_task_is_stopped_and_then_run_elsewhere() -> None:
     ]
     world.run()
     assert [task.node_id for task in completed(world)] == ["b"]
+
+
+def draining_job(mode: Mode, restart: RestartPolicy = NOW, **fields: object) -> tuple[World, Task]:
+    """Return a world whose node `a` was drained while it ran a job's task, and that task."""
+    world = world_with(mode, nodes="a", restart=restart, **fields)
+    world.lasting = True
+    world.run()
+    (task,) = world.running()
+    world.set_node("a", availability=Availability.DRAIN)
+    world.add_node("b")
+    world.pass_time(600)
+    return world, task
+
+
+@pytest.mark.parametrize(
+    ("mode", "fields"),
+    [
+        (ReplicatedJob(1, 1), {"placement": Placement(constraints=("node.hostname == a",))}),
+        (ReplicatedJob(1, 1), {"restart": RestartPolicy(RestartCondition.NONE)}),
+        (ReplicatedJob(1, 1), {}),
+        (GlobalJob(), {}),
+    ],
+    ids=["pinned", "no restarts", "movable", "global"],
+)
+def test_drain_waits_for_a_running_job(mode: Mode, fields: dict[str, RestartPolicy]) -> None:
+    world, task = draining_job(mode, **fields)
+    assert [each.id for each in world.live() if each.slot == task.slot and each.node_id in ("", "a")] == [task.id]
+    assert not nothing_to_do(world)
+    progress = drain_progress(world.store, NodeId("a"))
+    assert not progress.converged
+    assert progress.blocked == ("node a is being drained; job web runs to completion first",)
+    world.report(task.id, TaskState.COMPLETE)
+    world.run()
+    assert drain_progress(world.store, NodeId("a")).converged
+    assert [each.id for each in completed(world)] == [task.id]
+    assert len(world.tasks()) == (2 if isinstance(mode, GlobalJob) else 1), "the work is not repeated"
+
+
+@pytest.mark.parametrize("mode", [ReplicatedJob(1, 1), GlobalJob()])
+def test_stop_pinned_interrupts_a_job_that_a_drain_waits_for(mode: Mode) -> None:
+    world, _ = draining_job(mode)
+    world.set_node("a", availability=Availability.DRAIN, stops_stuck=True)
+    world.run()
+    assert [task.node_id for task in world.running()] == ["b"]
+
+
+@pytest.mark.parametrize("mode", [ReplicatedJob(1, 1), GlobalJob()])
+def test_job_is_given_up_when_its_draining_node_is_lost(mode: Mode) -> None:
+    world, _ = draining_job(mode)
+    world.set_node("a", state=NodeState.DOWN)
+    world.run()
+    assert [task.node_id for task in world.running()] == ["b"]
+
+
+def test_job_that_fails_during_a_drain_restarts_on_another_node() -> None:
+    world, task = draining_job(ReplicatedJob(1, 1))
+    world.report(task.id, TaskState.FAILED)
+    world.run()
+    assert [each.node_id for each in world.running()] == ["b"]
+
+
+@pytest.mark.parametrize("mode", [ReplicatedJob(1, 1), GlobalJob()])
+def test_job_no_longer_reports_a_drain_that_was_canceled(mode: Mode) -> None:
+    world, task = draining_job(mode)
+    world.set_node("a", availability=Availability.ACTIVE)
+    world.run()
+    reason = world.task(task.id).reason
+    assert world.task(task.id).is_up and reason is not None and "drained" not in reason.text
 
 
 def test_a_lost_node_s_task_is_run_elsewhere_at_once() -> None:
@@ -193,7 +262,7 @@ def test_a_silent_node_s_task_is_run_elsewhere_once_the_service_s_patience_is_ov
     assert [each.node_id for each in completed(world)] == ["b"]
 
 
-def test_what_may_not_be_run_again_waits_for_a_lost_node_and_ends_with_a_drained_one() -> None:
+def test_what_may_not_be_run_again_waits_for_a_lost_node_and_ends_with_stop_pinned() -> None:
     world = world_with(ReplicatedJob(1, 1), nodes="a b", restart=RestartPolicy(RestartCondition.NONE))
     world.settle()
     world.place()
@@ -209,7 +278,7 @@ def test_what_may_not_be_run_again_waits_for_a_lost_node_and_ends_with_a_drained
     )
     assert not nothing_to_do(world)
     world.set_node(task.node_id, state=NodeState.READY)
-    world.set_node(task.node_id, availability=Availability.DRAIN)
+    world.set_node(task.node_id, availability=Availability.DRAIN, stops_stuck=True)
     world.settle()
     (ended,) = world.tasks()
     assert (ended.desired, ended.is_live) == (TaskState.SHUTDOWN, False)
@@ -362,7 +431,7 @@ def test_a_run_that_still_stops_is_waited_for_when_its_node_takes_tasks_again() 
     world.run()
     (first,) = world.running()
     world.stubborn = {first.id}
-    world.set_node("a", availability=Availability.DRAIN)
+    world.set_node("a", availability=Availability.DRAIN, stops_stuck=True)
     world.run()
     world.set_node("a", availability=Availability.ACTIVE)
     world.run()
