@@ -84,6 +84,8 @@ class Running:
     hostname: str = ""
     """A container's host name, under which others on its networks find it. Empty when that is the beginning of
     `handle`."""
+    image_volumes: tuple[str, ...] = ()
+    """Mount points of the anonymous volumes that the image declares and that no mount of the spec covers."""
 
 
 OUT_OF_MEMORY = "it was killed because it used more memory than its limit or the machine had"

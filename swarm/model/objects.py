@@ -108,6 +108,8 @@ class TaskStatus:
     listens at its node's addresses."""
     hostname: str = ""
     """The container's host name; empty when that is the beginning of its id."""
+    image_volumes: tuple[str, ...] = ()
+    """Mount points of the anonymous volumes that the image declares with `VOLUME`. Reported once the task runs."""
 
 
 NEW_STATUS = TaskStatus()

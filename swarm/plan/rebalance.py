@@ -19,7 +19,6 @@ from attrs import define, field, frozen
 
 from swarm.model.changes import Advance
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
-from swarm.model.mounts import local_volumes
 from swarm.model.objects import Node, Service, Task
 from swarm.model.published import node_ports
 from swarm.model.reasons import Reason, ReasonCode
@@ -33,6 +32,8 @@ from swarm.plan.schedule.need import Demand, demand_of
 from swarm.plan.schedule.preferences import Path, path_of
 from swarm.plan.schedule.room import Room
 from swarm.plan.slices import Slices
+from swarm.plan.volumes.local_state import local_state, untracked_state
+from swarm.plan.wording import listed
 
 MOVES_MAX = 1_000
 """Moves in one plan."""
@@ -98,8 +99,8 @@ def first_moves(
 ) -> Slices[tuple[Move, ...]]:
     """The first moves that these services need, one after the other, at most so many. The view may change in between.
 
-    `is_named` says that the operator has named them. Then tasks move, too, which would otherwise stay: those with local
-    volumes, with ports of their node, and those that must never run twice.
+    `is_named` says that the operator has named them. Then tasks move, too, which would otherwise stay: those with node-local
+    state, with ports of their node, and those that must never run twice.
     """
     found: list[Move] = []
     for move in _moves(view, tuple(services), is_named=is_named):
@@ -124,7 +125,7 @@ def _moves(view: StoreView, services: Iterable[Service], *, is_named: bool) -> I
         if not may_move(service, is_named=is_named) or (service.spec.name in hosts and not is_named):
             continue
         gone: set[TaskId] = set()
-        while left and (found := _next(places, service, gone)) is not None:
+        while left and (found := _next(places, service, gone, is_named=is_named)) is not None:
             task, target, why = found
             gone.add(task.id)
             left -= 1
@@ -142,10 +143,10 @@ def may_move(service: Service, *, is_named: bool) -> bool:
         return False  # its tasks go where those are whose network they have
     if not isinstance(spec.mode, Replicated) or (status is not None and status.state in (*UNDER_WAY, *HALTED)):
         return False
-    return is_named or not (spec.at_most_one or node_ports(spec) or local_volumes(spec))
+    return is_named or not (spec.at_most_one or node_ports(spec) or local_state(spec))
 
 
-def _next(places: _Places, service: Service, gone: set[TaskId]) -> tuple[Task, NodeId, str] | None:
+def _next(places: _Places, service: Service, gone: set[TaskId], *, is_named: bool) -> tuple[Task, NodeId, str] | None:
     """The move that lowers the greatest difference; None when none does."""
     view, spec = places.view, service.spec
     demand = demand_of(spec, view.networks)
@@ -162,13 +163,16 @@ def _next(places: _Places, service: Service, gone: set[TaskId]) -> tuple[Task, N
         return None
     movable: dict[NodeId, Task] = {}
     for task in view.tasks_of_service(service.id):
-        if task.id not in gone and task.is_up:
+        # `may_move` saw only the current spec. The task may have an older one, and its image may declare volumes.
+        if task.id not in gone and task.is_up and (is_named or not local_state(view.spec_of(task) or spec, task)):
             movable[task.node_id] = task  # the newest there: it has done least
     for source in sorted(movable.keys() & crowds.keys(), key=lambda id: (crowds[id], id), reverse=True):
         if source != target and _lowers(crowds[source], crowds[target], paths[source], paths[target]):
             here, there = counts[source], counts[target]
             all_tasks = f"{crowds[source][-1]} and {crowds[target][-1]} tasks in all"
             why = f"{here} of its service on the old node, {there} on the new; {all_tasks}"
+            if left_behind := untracked_state(view, movable[source]):
+                why += f"; leaves behind {listed([str(state) for state in left_behind])}"
             return movable[source], target, why
     return None
 

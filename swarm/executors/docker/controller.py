@@ -36,6 +36,7 @@ from swarm.executors.docker.inspected import (
     has_health_check,
     health_of,
     hostname_of,
+    image_volumes_of,
     is_running,
     is_unhealthy,
     start_refusal,
@@ -256,8 +257,9 @@ class DockerController:
         addresses = addresses_of(found, self._workload.networks)
         note = self._services.warnings.pop(self._workload.task_id, "")
         place = reached_at(found, self._workload.networks)
+        volumes = image_volumes_of(found, self._spec.mounts)
         return Running(
-            int(found["State"]["Pid"]), found["Id"], tuple(ports), addresses, note, place, hostname_of(found)
+            int(found["State"]["Pid"]), found["Id"], tuple(ports), addresses, note, place, hostname_of(found), volumes
         )
 
     async def _kill(self, container: str, signal: str) -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from pathlib import PurePosixPath
 from typing import Any
 
 from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.objects import PortStatus
+from swarm.model.specs import Mount
 
 CREATED = "created"
 KILLED = 137
@@ -39,6 +41,13 @@ def hostname_of(found: Mapping[str, Any]) -> str:
     """The host name of an inspected container; empty for the usual one, which is the beginning of its id."""
     hostname = str(found["Config"].get("Hostname") or "")
     return "" if found["Id"].startswith(hostname) else hostname
+
+
+def image_volumes_of(found: Mapping[str, Any], declared: Iterable[Mount]) -> tuple[str, ...]:
+    """Return the mount points of an inspected container's volumes that come from its image, not from `declared`."""
+    targets = {PurePosixPath(mount.target) for mount in declared}
+    volumes = [mount["Destination"] for mount in found.get("Mounts") or () if mount["Type"] == "volume"]
+    return tuple(sorted(target for target in volumes if PurePosixPath(target) not in targets))
 
 
 def is_running(found: dict[str, Any]) -> bool:

@@ -93,6 +93,7 @@ def started(
     note: str = "",
     published_at: str = "",
     hostname: str = "",
+    image_volumes: tuple[str, ...] = (),
 ) -> TaskStatus:
     """The workload runs. Records how to identify and reach it; `note` is a message to its user."""
     running = moved(status, TaskState.RUNNING, now)
@@ -106,6 +107,7 @@ def started(
         message=message,
         published_at=published_at,
         hostname=hostname,
+        image_volumes=image_volumes,
     )
     return _stamped(status, known, now)
 

@@ -8,7 +8,8 @@ not make a slot serve, but a new task in the slot waits until they have stopped.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
+from enum import IntEnum
 from itertools import chain
 from operator import attrgetter
 
@@ -23,6 +24,8 @@ from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.keys import ON_NODE, SlotId, slot_key, tasks_of
 from swarm.plan.services.restart import judge
 from swarm.plan.slices import Slices
+from swarm.plan.volumes.homes import has_written, node_of, volumes_of
+from swarm.plan.volumes.local_state import local_state
 
 RANKED_A_TURN = 20_000
 """Most slots of which one turn finds out which have to go: about 5 ms."""
@@ -116,6 +119,19 @@ def stop(task: Task, reason: Reason, desired: TaskState = TaskState.SHUTDOWN) ->
     return Advance(task.id, desired=desired, reason=reason)
 
 
+class DataClaim(IntEnum):
+    """The evidence that a slot has its service's original data, from the weakest to the strongest."""
+
+    NONE = 0
+    HAS_STATE = 1
+    """It has written node-local state. Among such slots, the lowest number is the oldest."""
+    AWAITS_ORIGINAL = 2
+    """Its task has no node yet, and is not known to have come from another node than that of the original."""
+    RETURNS_TO_ORIGINAL = 3
+    """Its task has no node yet, and its predecessor ran on the node of the original."""
+    ON_ORIGINAL = 4
+
+
 @frozen
 class Candidate:
     """The facts that decide whether a slot stays when its service shrinks."""
@@ -125,6 +141,7 @@ class Candidate:
     runs: bool
     steady: bool
     """The slot has exactly one task, on a node without problems."""
+    data: DataClaim = DataClaim.NONE
 
 
 def candidate(ctx: ServiceContext, number: int, tasks: Iterable[Task]) -> Candidate:
@@ -134,7 +151,35 @@ def candidate(ctx: ServiceContext, number: int, tasks: Iterable[Task]) -> Candid
     node = standing[0].node_id
     steady = len(standing) == 1 and bool(node) and ctx.place(node) is NodeCondition.FINE
     runs = any(task.is_up for task in standing)
-    return Candidate(number, node, runs, steady)
+    return Candidate(number, node, runs, steady, _claim_to_data(ctx, tasks, standing))
+
+
+def _claim_to_data(ctx: ServiceContext, tasks: Sequence[Task], standing: Sequence[Task]) -> DataClaim:
+    """Rank a slot by its tasks, oldest first. `standing` are those that represent it now."""
+    stateful = [task for task in tasks if local_state(ctx.spec_of(task), task)]
+    if not stateful:
+        return DataClaim.NONE
+    writers = [task for task in stateful if has_written(task)]
+    if originals := _nodes_with_original(ctx, standing[0]):
+        if any(task.node_id in originals for task in standing):
+            return DataClaim.ON_ORIGINAL
+        if any(not task.node_id for task in standing):
+            if not writers:  # the slot is new, or its history was reaped
+                return DataClaim.AWAITS_ORIGINAL
+            if writers[-1].node_id in originals:
+                return DataClaim.RETURNS_TO_ORIGINAL
+    return DataClaim.HAS_STATE if writers else DataClaim.NONE
+
+
+def _nodes_with_original(ctx: ServiceContext, task: Task) -> set[NodeId]:
+    """Return the first home of each volume that all slots name. Later homes began empty, when the service grew."""
+    found: set[NodeId] = set()
+    for volume in volumes_of(ctx.spec, task.service_id, task.slot):
+        stored = ctx.view.volumes.named(volume.name)
+        if stored is not None and stored.homes and not volume.is_of_slot:
+            node = node_of(ctx.view, stored.homes[0])
+            found.add(stored.homes[0].node_id if node is None else node.id)
+    return found
 
 
 def choose_removed(candidates: Collection[Candidate], surplus: int) -> Slices[list[SlotId]]:
@@ -143,16 +188,20 @@ def choose_removed(candidates: Collection[Candidate], surplus: int) -> Slices[li
     First go slots without a node, on a lost or draining node, or with several tasks. Then come the last slots on the
     nodes with the most of them, slots that do not run, and the highest numbers. The order is total: it does not depend
     on the input's order, and removing some slots does not change which ones are next.
+
+    The slot with the original data goes last, whatever its condition: an outage until its node returns is better than a
+    service that silently continues on another replica's data.
     """
     is_long = len(candidates) >= RANKED_A_TURN
     if is_long:
         yield
-    running = sorted([it for it in candidates if it.runs], key=_number_of)
+    original = max((it for it in candidates if it.data), key=lambda it: (it.data, -it.number), default=None)
+    running = sorted([it for it in candidates if it.runs and it is not original], key=_number_of)
     if is_long:
         yield
-    others = sorted([it for it in candidates if not it.runs], key=_number_of)
-    ordinals: dict[NodeId, int] = {}
-    by_ordinal: list[list[int]] = []
+    others = sorted([it for it in candidates if not it.runs and it is not original], key=_number_of)
+    ordinals: dict[NodeId, int] = {} if original is None else {original.node: 0}
+    by_ordinal: list[list[int]] = [] if original is None else [[original.number]]
     unsteady: list[int] = []
     for position, it in enumerate(chain(running, others), 1):
         if position % RANKED_A_TURN == 0:

@@ -48,6 +48,24 @@ async def run(executor: DockerExecutor, workload: Workload) -> int | None:
     return (await controller.wait()).code
 
 
+@pytest.mark.parametrize(("target", "reported"), [("/data", ("/wanted",)), ("/wanted/", ())])
+async def test_running_task_reports_the_volumes_that_only_its_image_declares(
+    harness: DockerHarness, image: str, target: str, reported: tuple[str, ...]
+) -> None:
+    first = harness.container(evolve(sh(harness, "sleep 1", mounts=(Mount(target),)), image=image))
+    tasks = (first, successor(harness, first))  # the successor mounts the same volumes by name
+    async with running_executor(harness.executor()) as executor:
+        try:
+            for workload in tasks:
+                controller = executor.controller(workload)
+                await controller.prepare()
+                assert (await controller.start()).image_volumes == reported
+                await controller.wait()
+        finally:
+            for workload in tasks:
+                await executor.controller(workload).remove()
+
+
 async def test_a_task_gets_what_the_last_one_of_its_slot_has_kept(harness: DockerHarness, image: str) -> None:
     spec = sh(harness, "echo precious >/data/x; echo too >/wanted/x", mounts=(Mount("/data"),))
     first = harness.container(evolve(spec, image=image))

@@ -209,6 +209,7 @@ def status_after(before: TaskStatus, step: TaskStep, outcome: Outcome, now: Inst
                 note=running.note,
                 published_at=running.published_at,
                 hostname=running.hostname,
+                image_volumes=running.image_volumes,
             )
         case Exit(code=code, detail=detail) if step.operation is TaskOperation.WAIT:
             return ended(before, code, detail, now)

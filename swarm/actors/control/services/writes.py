@@ -40,6 +40,7 @@ from swarm.plan.runs.planner import run_by_hand
 from swarm.plan.schedule.filters import fixed_failure
 from swarm.plan.schedule.need import need_of
 from swarm.plan.services.revise import as_scaled_since, is_job, next_revision, revise
+from swarm.plan.volumes.scaling import scale_up_warnings
 from swarm.ports.system.cgroups import GroupLimits
 from swarm.runtime.errors import ErrorCode, SwarmError
 
@@ -64,7 +65,7 @@ def check_spec(view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = 
         raise SwarmError(ErrorCode.INVALID, "; ".join(wrong))
     check_circle(view, spec)
     found = (*_warnings(view, spec), *_unspread(spec), *unpublished_ports(view, spec), *_held_ports(view, spec))
-    return (*found, *order_warnings(view, spec))
+    return (*found, *order_warnings(view, spec), *scale_up_warnings(view, spec))
 
 
 def _held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:

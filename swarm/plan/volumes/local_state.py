@@ -1,0 +1,103 @@
+"""Decides whether a task has node-local state: data that its replacement on another node would not find. Pure.
+
+`local_state` is the only definition. Every operation that takes a task away from its node (rebalance, drain, scale-down,
+leave, what-if and drill) must ask it instead of inspecting mounts, so that they cannot disagree about a kind of mount.
+
+    mount                                           node-local state
+    named or external volume of the local driver    yes, even if read-only: another service may write it
+    anonymous volume, or the image's VOLUME         yes
+    bind mount, or a volume with `o=bind`           if writable, and not a system path such as /var/run
+    local driver on a block device                  yes
+    NFS, CIFS, tmpfs, CSI, other volume plugins     no
+    any volume with `volume-home=any`               no: the user has declared it disposable
+
+The cluster tracks and migrates only some of this state (the store's `Volume`s). The rest is "untracked": it stays behind
+when the task moves.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from attrs import frozen
+
+from swarm.model.mounts import is_data, volume_names
+from swarm.model.objects import Task
+from swarm.model.specs import ANYWHERE, EXTERNAL, ContainerSpec, GlobalJob, Mount, ReplicatedJob, ServiceSpec
+from swarm.model.states import MountType
+from swarm.model.store.view import StoreView
+
+_NOT_ON_A_LOCAL_DISK = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p", "tmpfs", "ramfs"})
+"""File system types of the local driver whose content is remote, or does not outlive the container."""
+
+
+class StateKind(StrEnum):
+    """The kinds of node-local state. The values are shown to users."""
+
+    NAMED_VOLUME = "volume"
+    EXTERNAL_VOLUME = "external volume"
+    ANONYMOUS_VOLUME = "anonymous volume"
+    IMAGE_VOLUME = "image volume"
+    BIND_MOUNT = "bind mount"
+
+
+@frozen
+class LocalState:
+    """One mount whose content exists only on the task's node."""
+
+    kind: StateKind
+    name: str
+    """The volume's name with its placeholders, the host path of a bind mount, or the mount point of an unnamed volume."""
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether the data belongs to the container, and is deleted together with the slot's last container."""
+        return self.kind in (StateKind.ANONYMOUS_VOLUME, StateKind.IMAGE_VOLUME)
+
+    def __str__(self) -> str:
+        return f"{self.kind} at {self.name}" if self.is_anonymous else f"{self.kind} {self.name}"
+
+
+def local_state(spec: ServiceSpec, task: Task | None = None) -> list[LocalState]:
+    """Return the node-local state of a task with this spec; empty if the task is stateless.
+
+    Only the node knows which volumes an image declares, so they are included only for a `task` that has started.
+    """
+    runtime = spec.task.runtime
+    if type(runtime) is not ContainerSpec:
+        return []
+    found = [state for mount in runtime.mounts if (state := _classify_mount(mount)) is not None]
+    if task is not None:
+        found += [LocalState(StateKind.IMAGE_VOLUME, target) for target in task.status.image_volumes]
+    if found and isinstance(spec.mode, ReplicatedJob | GlobalJob):
+        # Every run of a job starts with empty anonymous volumes, so they are scratch space.
+        return [state for state in found if not state.is_anonymous]
+    return found
+
+
+def untracked_state(view: StoreView, task: Task) -> list[LocalState]:
+    """Return the task's node-local state that the cluster neither follows nor migrates."""
+    spec = view.spec_of(task)
+    if spec is None or not (found := local_state(spec, task)):
+        return []
+    tracked = set(volume_names(spec, task.service_id, task.slot).values())
+    return [state for state in found if state.name not in tracked]
+
+
+def _classify_mount(mount: Mount) -> LocalState | None:
+    if mount.type is MountType.BIND:
+        return _classify_bind(mount, mount.source)
+    if mount.type is not MountType.VOLUME or ANYWHERE in mount.options or mount.driver not in ("", "local"):
+        return None
+    options = mount.driver_options.get("o", "").split(",")
+    if "bind" in options or "rbind" in options:
+        return _classify_bind(mount, mount.driver_options.get("device", ""))
+    if mount.driver_options.get("type") in _NOT_ON_A_LOCAL_DISK or any(each.startswith("addr=") for each in options):
+        return None
+    if not mount.source:
+        return None if mount.read_only else LocalState(StateKind.ANONYMOUS_VOLUME, mount.target)
+    return LocalState(StateKind.EXTERNAL_VOLUME if EXTERNAL in mount.options else StateKind.NAMED_VOLUME, mount.source)
+
+
+def _classify_bind(mount: Mount, path: str) -> LocalState | None:
+    return LocalState(StateKind.BIND_MOUNT, path) if is_data(path) and not mount.read_only else None

@@ -1,0 +1,40 @@
+"""Warns when scaling up would start replicas on separate, empty data. Pure.
+
+Node-local state is not shared between nodes, so a second replica of a database is a second, empty database behind the same
+service name. That is legitimate for programs that replicate by themselves, which is why it is a warning and not an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.model.ids import Slot
+from swarm.model.specs import Replicated, ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.plan.volumes.homes import volumes_of
+from swarm.plan.volumes.local_state import untracked_state
+from swarm.plan.wording import listed
+
+
+def scale_up_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield the warnings for replacing the spec of the existing service of this name with `spec`."""
+    service = view.service_named(spec.name)
+    if service is None or not isinstance(spec.mode, Replicated) or not isinstance(service.spec.mode, Replicated):
+        return
+    before, after = service.spec.mode.replicas, spec.mode.replicas
+    if after <= before:
+        return
+    for volume in volumes_of(spec, service.id, Slot(1)):
+        stored = view.volumes.named(volume.name)
+        # A name with the slot in it asks for separate volumes.
+        if stored is not None and 0 < len(stored.homes) < after and not volume.is_of_slot:
+            nodes = listed([home.hostname or home.node_id for home in stored.homes])
+            yield (
+                f"volume {volume.name} is on {nodes} and is not shared between nodes: "
+                f"a new replica of {spec.name} on another node starts with a separate, empty volume"
+            )
+    # A service that already has several replicas evidently does not depend on a single instance of this state.
+    if before == 1:
+        tasks = [task for task in view.tasks_of_service(service.id) if task.is_live]
+        if states := sorted({str(state) for task in tasks for state in untracked_state(view, task)}):
+            yield f"new replicas of {spec.name} may start without the data of the existing one: {listed(states)}"

@@ -1,0 +1,180 @@
+"""Which tasks have node-local state, and how rebalancing and scaling treat them."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from swarm.actors.control.services.writes import check_spec
+from swarm.model.ids import NodeId
+from swarm.model.specs import ANYWHERE, EXTERNAL, ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
+from swarm.model.states import Availability, MountType, NodeState, TaskState
+from swarm.plan.rebalance import MOVES_MAX, Move, first_moves
+from swarm.plan.slices import in_one_go
+from swarm.plan.volumes.local_state import local_state
+from tests.plan.volumes.world import World, database
+from tests.plan.world import FAST, spec
+
+BIND_OPTIONS = {"type": "none", "o": "rw,bind", "device": "/srv/db"}
+STATEFUL = {
+    "volume data": Mount("/d", "data"),
+    "volume reports": Mount("/d", "reports", read_only=True),
+    "volume disk": Mount("/d", "disk", driver_options={"type": "ext4", "device": "/dev/sdb1"}),
+    "external volume data": Mount("/d", "data", options=(EXTERNAL,)),
+    "anonymous volume at /d": Mount("/d"),
+    "bind mount /srv/files": Mount("/d", "/srv/files", MountType.BIND),
+    "bind mount /srv/db": Mount("/d", "data", driver="local", driver_options=BIND_OPTIONS),
+}
+STATELESS = [
+    Mount("/d", "cache", options=(ANYWHERE,)),
+    Mount("/d", options=(ANYWHERE,)),
+    Mount("/d", read_only=True),
+    Mount("/d", "/srv/files", MountType.BIND, read_only=True),
+    Mount("/d", "/var/run/docker.sock", MountType.BIND),
+    Mount("/d", "data", read_only=True, driver_options=BIND_OPTIONS),
+    Mount("/d", "data", driver_options={"type": "nfs", "o": "addr=10.0.0.9", "device": ":/data"}),
+    Mount("/d", "data", driver_options={"type": "tmpfs", "device": "tmpfs"}),
+    Mount("/d", "data", driver="rclone"),
+    Mount("/d", "data", MountType.CLUSTER),
+    Mount("/d", type=MountType.TMPFS),
+]
+
+
+def container(*mounts: Mount, replicas: int = 1) -> ServiceSpec:
+    return ServiceSpec("db", TaskSpec(ContainerSpec("1", mounts=mounts), restart=FAST), Replicated(replicas))
+
+
+@pytest.mark.parametrize(("text", "mount"), STATEFUL.items())
+def test_mounts_with_local_state(text: str, mount: Mount) -> None:
+    assert [str(state) for state in local_state(container(mount))] == [text]
+
+
+@pytest.mark.parametrize("mount", STATELESS)
+def test_mounts_without_local_state(mount: Mount) -> None:
+    assert local_state(container(mount)) == []
+
+
+def test_processes_and_scratch_volumes_of_jobs_are_stateless() -> None:
+    assert local_state(spec()) == []
+    job = evolve(container(Mount("/scratch"), Mount("/d", "data")), mode=ReplicatedJob(1, 1))
+    assert [str(state) for state in local_state(job)] == ["volume data"]
+
+
+# --- rebalancing ---------------------------------------------------------------------------------------------------
+def crowded(*mounts: Mount, image_volumes: tuple[str, ...] = ()) -> World:
+    """Return a world in which both replicas of `db` run on w1, and w2 has joined since."""
+    world = World("w1")
+    world.checks.clear()
+    world.create(container(*mounts, replicas=2))
+    world.settle()
+    for task in world.tasks("db"):
+        world.report(task.id, TaskState.RUNNING, image_volumes=image_volumes)
+    world.add_node("w2")
+    world.run()
+    return world
+
+
+def planned_moves(world: World, *, is_named: bool = False) -> tuple[Move, ...]:
+    return in_one_go(first_moves(world.store, world.store.services(), MOVES_MAX, is_named=is_named))
+
+
+@pytest.mark.parametrize("mount", STATEFUL.values(), ids=STATEFUL.keys())
+def test_rebalance_leaves_a_task_with_its_data(mount: Mount) -> None:
+    assert planned_moves(crowded(mount)) == ()
+
+
+def test_rebalance_leaves_a_task_whose_image_declares_a_volume_unless_it_is_named() -> None:
+    world = crowded(image_volumes=("/var/lib/db",))
+    assert planned_moves(world) == ()
+    (move,) = planned_moves(world, is_named=True)
+    assert move.why.endswith("; leaves behind image volume at /var/lib/db")
+
+
+def test_rebalance_moves_a_task_with_a_disposable_volume() -> None:
+    assert [move.target for move in planned_moves(crowded(Mount("/d", options=(ANYWHERE,))))] == ["w2"]
+
+
+# --- scaling -------------------------------------------------------------------------------------------------------
+def scaled_to_two(service: ServiceSpec) -> tuple[World, NodeId]:
+    """Return a world in which `db` has grown from one replica to two, and the node with the original data."""
+    world = World("w1 w2")
+    world.create(service)
+    world.run()
+    (first,) = world.running("db")
+    world.scale(2, "db")
+    world.run()
+    assert world.where() == ["w1", "w2"]
+    return world, first.node_id
+
+
+@pytest.mark.parametrize("mount", STATEFUL.values(), ids=STATEFUL.keys())
+def test_scale_down_keeps_the_original_replica_while_it_restarts(mount: Mount) -> None:
+    world, original = scaled_to_two(container(mount))
+    world.report(world.by_slot("db")[1][0], TaskState.FAILED, exit_code=1)
+    world.run()
+    world.scale(1, "db")
+    world.pass_time(60)
+    assert [(task.slot, task.node_id) for task in world.running("db")] == [(1, original)]
+
+
+def test_scale_down_keeps_the_replica_that_waits_for_the_original_node() -> None:
+    world, original = scaled_to_two(database())
+    world.set_node(original, availability=Availability.PAUSE)
+    world.report(world.by_slot("db")[1][0], TaskState.FAILED, exit_code=1)
+    world.scale(1, "db")
+    world.settle()
+    assert [*world.by_slot("db")] == [1]
+
+
+def test_scale_down_keeps_the_replica_whose_node_is_down() -> None:
+    world, original = scaled_to_two(database())
+    world.set_node(original, state=NodeState.DOWN)
+    world.run()
+    world.scale(1, "db")
+    world.settle()
+    assert [*world.by_slot("db")] == [1]
+
+
+def test_scale_down_follows_the_first_home_and_not_the_slot_number() -> None:
+    world = World("w1 w2")
+    world.create(database(mode=Replicated(2)))
+    world.settle()
+    second = world.task(world.by_slot("db")[2][0])
+    world.run_only(second.id)
+    world.run()
+    world.scale(1, "db")
+    world.pass_time(60)
+    assert world.where() == world.homes() == [second.node_id]
+
+
+def warnings_for(service: ServiceSpec, replicas: int) -> tuple[str, ...]:
+    world = World("w1")
+    world.checks.clear()
+    world.create(service)
+    world.run()
+    return check_spec(world.store, evolve(service, mode=Replicated(replicas)), service)
+
+
+def test_scale_up_warns_of_empty_volumes() -> None:
+    assert warnings_for(database(), 2) == (
+        "volume data is on w1 and is not shared between nodes: "
+        "a new replica of db on another node starts with a separate, empty volume",
+    )
+    assert warnings_for(container(Mount("/d")), 2) == (
+        "new replicas of db may start without the data of the existing one: anonymous volume at /d",
+    )
+
+
+@pytest.mark.parametrize(
+    ("service", "replicas"),
+    [
+        (database(), 1),
+        (database(mode=Replicated(3)), 2),
+        (database(source="data-{{.Task.Slot}}"), 2),
+        (database(options=(ANYWHERE,)), 2),
+        (container(Mount("/d"), replicas=2), 3),
+    ],
+    ids=["unchanged", "scale down", "volume per slot", "disposable", "already replicated"],
+)
+def test_scaling_without_a_warning(service: ServiceSpec, replicas: int) -> None:
+    assert warnings_for(service, replicas) == ()
