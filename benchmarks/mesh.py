@@ -1,7 +1,7 @@
 """What does a change of one task cost each node, with published ports of many services? Milliseconds of processor time.
 
 The node's actor works out the new content, and the kernel gets the difference, in a network namespace that ends with this
-process. The bar: 5 to 7 ms with 1,000 services of 10 tasks. Without root, only the actor's part is measured.
+process. The bar: 5 to 7 ms with 1,000 services of 10 tasks. Without root or nft, only the actor's part is measured.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarm.plan.mesh.content import Element, content_of_port, transaction
 from swarm.plan.mesh.entries import Backend, MeshChange, MeshTable, PortMapping, Publisher
 from swarm.plan.mesh.rules import rules
 from swarm.plan.networks.names import NetworkPeer
-from swarm.ports.network.tools import run_tool
+from swarm.ports.network.tools import path_of, run_tool
 from swarm.ports.packets.elements import change_elements
 
 SERVICES = scaled(1000, 20)
@@ -92,7 +92,13 @@ async def main(*, has_kernel: bool) -> None:
             )
 
 
+def can_measure_kernel() -> bool:
+    """Return whether this process can create a network namespace and use nftables in it."""
+    probe = ["unshare", "--net", path_of("nft") or "nft", "list", "tables"]
+    return path_of("unshare") is not None and subprocess.run(probe, capture_output=True).returncode == 0
+
+
 if __name__ == "__main__":
-    if INSIDE not in sys.argv and not subprocess.run(["unshare", "--net", "true"], capture_output=True).returncode:
+    if INSIDE not in sys.argv and can_measure_kernel():
         os.execvp("unshare", ["unshare", "--net", sys.executable, "-m", "benchmarks.mesh", INSIDE])
     trio.run(partial(main, has_kernel=INSIDE in sys.argv))
