@@ -18,10 +18,8 @@ from typing import Any, TypeAlias
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
-from swarm.executors.docker.connection.engine import remedy
-from swarm.ports.network.engine_net import address_of
-from swarm.ports.network.sockets import why_nobody_answers
-from tests import order, warm
+from tests import missing_tools, order, warm
+from tests.needs import NeedsPlugin
 from tests.second_try import SecondTry
 
 TESTDATA = Path(__file__).parent / "testdata"
@@ -42,6 +40,9 @@ Scenario: TypeAlias = Callable[[str, Callable[[str], str]], None]
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="write golden files anew instead of comparing with them")
+    parser.addoption(
+        "--require", default="", metavar="NEED,...", help="fail instead of skipping if these needs are not met"
+    )
     parser.addoption("--chaos-minutes", help="how long tests/chaos draws faults (SWARM_CHAOS_MINUTES); by default 25 s")
     parser.addoption("--chaos-seed", help="the schedule of faults of tests/chaos (SWARM_CHAOS_SEED)")
 
@@ -150,35 +151,15 @@ def warm_commands() -> Iterator[None]:
         yield
 
 
-# --- what was skipped ---------------------------------------------------------------------------------------------------
-SKIPPED_TO = "SWARM_SKIPPED_TO"
-"""Names a file for the tests that were skipped. `pytest @FILE` runs them, where there is what they need."""
-
-
-class Skipped:
-    """Writes that file."""
-
-    def __init__(self, file: str) -> None:
-        self.file = Path(file)
-        self.tests: list[str] = []
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if report.skipped:
-            self.tests.append(report.nodeid)
-
-    def pytest_sessionfinish(self) -> None:
-        self.file.write_text("".join(f"{test}\n" for test in self.tests))
-
-
+# --- plugins ------------------------------------------------------------------------------------------------------------
 def pytest_configure(config: pytest.Config) -> None:
     for number, default in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, signal.SIG_DFL)):
         if (
             signal.getsignal(number) is signal.SIG_IGN
         ):  # as in background jobs and under nohup, whose programs inherit it
             signal.signal(number, default)
-    file = os.environ.get(SKIPPED_TO)
-    if file and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(Skipped(file))
+    config.pluginmanager.register(NeedsPlugin(filter(None, config.getoption("--require").split(","))))
+    missing_tools.register_plugins(config)
     if config.getoption("reruns", 0) and not hasattr(config, "workerinput"):
         config.pluginmanager.register(SecondTry(config))
 
@@ -188,31 +169,12 @@ TEST_IMAGE = "swarm-test-busybox:latest"
 DOCKERFILE = (
     b'FROM scratch\nCOPY busybox /bin/busybox\nRUN ["/bin/busybox", "--install", "-s", "/bin"]\nCMD ["/bin/sh"]\n'
 )
-SKIPPED_WITHOUT_ENGINE = pytest.StashKey[str]()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Long tests first when processes share them. Those marked `docker` are skipped when no engine answers."""
+    """Long tests first when processes share them."""
     if hasattr(config, "workerinput"):
         items.sort(key=order.place)
-    marked = [item for item in items if item.get_closest_marker("docker")]
-    address = address_of(os.environ)
-    why = why_nobody_answers(address) if marked else ""
-    if why:
-        for item in marked:
-            item.add_marker(pytest.mark.skip(reason=f"no Docker Engine answers at {address}: {why}"))
-        install = "apt-get install docker.io busybox-static, start dockerd, or run .ci/run, which does both"
-        config.stash[SKIPPED_WITHOUT_ENGINE] = (
-            f"{len(marked)} engine tests were SKIPPED: no Docker Engine answers at {address} ({why}). To run them: "
-            f"{remedy(why, install)}."
-        )
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """One line that says so."""
-    text = config.stash.get(SKIPPED_WITHOUT_ENGINE, "")
-    if text:
-        terminalreporter.write_line(text, yellow=True)
 
 
 def build_busybox(api: Any) -> str:

@@ -13,10 +13,15 @@ from benchmarks._scale import SHORT_VARIABLE
 
 ROOT = Path(__file__).parents[2]
 NAMES = sorted(path.stem for path in (ROOT / "benchmarks").glob("[a-z]*.py"))
+OPTIONAL_NEEDS = {"command": ("docker",), "keys": ("engine", "docker"), "rollout": ("own-engine",)}
+"""These benchmarks measure more on a machine that has these."""
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=pytest.mark.needs(*OPTIONAL_NEEDS.get(name, ()), optional=True)) for name in NAMES],
+)
 def test_a_benchmark_runs(name: str) -> None:
     run = subprocess.run(
         [sys.executable, "-m", "benchmarks", name],

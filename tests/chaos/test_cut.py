@@ -45,9 +45,9 @@ def try_to_set(three: ChaosCluster, through: str, value: str) -> bool:
 
 
 @pytest.mark.parametrize("who", ["the leader", "a follower"])
+@pytest.mark.needs("netns")
 def test_a_manager_that_is_cut_off_answers_no_read_from_the_past(three: ChaosCluster, who: str) -> None:
-    if three.net is None:
-        pytest.skip(f"no network namespaces here: {three.why}")
+    assert three.net is not None, three.why
     wait_until(lambda: try_to_set(three, "m1", f"before {who}"), "a leader leads", PATIENCE_S)
     leader = three.leader()
     assert leader is not None
@@ -81,10 +81,10 @@ def try_read(three: ChaosCluster, through: str) -> str | None:
         return None
 
 
+@pytest.mark.needs("netns")
 def test_a_worker_that_is_cut_off_runs_its_tasks_beside_their_replacements_until_it_is_heard_again() -> None:
     with chaos_cluster(managers=1, workers=2) as cluster:
-        if cluster.net is None:
-            pytest.skip(f"no network namespaces here: {cluster.why}")
+        assert cluster.net is not None, cluster.why
         cluster.local.run("cluster", "update", "--heartbeat-period", "1s", node="m1")
         on_workers = TaskSpec(ProcessSpec(("sleep", "86400")), placement=Placement(("node.role==worker",)))
         cluster.ask("m1", CreateService(ServiceSpec("single", on_workers, replace_after_s=1.0)))

@@ -98,9 +98,8 @@ def test_a_flipped_byte_is_refused_with_the_way_out_and_the_way_out_works(three:
     wait_until(lambda: sum(view.reachable for view in three.status("m1").members) == 3, "three members again")
 
 
+@pytest.mark.needs("netns", "tmpfs")
 def test_a_full_disk_stops_nobody_else_says_so_and_catches_up_when_there_is_space(three: ChaosCluster) -> None:
-    if not three.small_disks:
-        pytest.skip(f"no small disk can be mounted here: {three.why}")
     for _ in range(LEADER_TRIES):
         if (leader := three.leader()) in (None, "m3"):
             break

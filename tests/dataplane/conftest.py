@@ -9,7 +9,6 @@ import pytest
 
 from tests.conftest import build_busybox
 from tests.dataplane.lab import Lab, lab
-from tests.executors.docker.machines import why_not
 
 CLOSED = """\
 *filter
@@ -29,8 +28,6 @@ def nodes() -> Iterator[Lab]:
 
     The service `web` has a task on b and one on c, each with its node's name, and port 8080.
     """
-    if why := why_not():
-        pytest.skip(f"published ports cannot be tested here: {why}")
     with lab() as made:
         subprocess.run([*made.on["c"].inside, "iptables-restore"], input=CLOSED.encode(), check=True)
         made.on["b"].run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1", "net.ipv4.ip_forward=0")
@@ -41,8 +38,6 @@ def nodes() -> Iterator[Lab]:
 @pytest.fixture(scope="session")
 def engines() -> Iterator[Lab]:
     """The nodes a, b and c, with Docker Engines and the network `backend`, which has IPv4 and IPv6."""
-    if why := why_not():
-        pytest.skip(f"containers on several machines cannot be tested here: {why}")
     with lab(build_busybox, "docker") as made:
         made.run("network", "create", "--ipv6", "backend")
         yield made

@@ -19,7 +19,7 @@ from tests.conftest import TEST_IMAGE
 from tests.dataplane.lab import ON_HOST, QUICK, READY_S, SERVE, Lab
 from tests.executors.docker.machines import Machine
 
-pytestmark = [pytest.mark.integration]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 BRIDGE, TUNNEL = "swarm-1", "swarm4-1"
 MANY = 24

@@ -13,7 +13,7 @@ from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE
 from tests.dataplane.lab import NODES, QUICK, Lab
 
-pytestmark = [pytest.mark.integration]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 BETWEEN = {"packets", "packet-size", "manager-port"}
 FAULTS = {

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE
 from tests.dataplane.lab import QUICK, READY_S, Lab
+
+pytestmark = pytest.mark.needs("own-engine")
 
 SERVE = "mkdir /www; echo {{.Node.Hostname}} >/www/name; exec httpd -f -p '[::]:80' -h /www"
 ASKED = 24

@@ -12,7 +12,7 @@ from swarm.model.addresses.mesh import DEVICE, TABLE
 from tests.dataplane.lab import NODES, Lab
 from tests.executors.docker.machines import Machine
 
-pytestmark = [pytest.mark.integration]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 MANY = 24
 """Requests of which half go to another node, but for one run in 10^7."""

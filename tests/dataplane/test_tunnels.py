@@ -8,10 +8,9 @@ import pytest
 
 from swarm.model.addresses.mesh import DEVICE, TUNNEL_DEVICES
 from swarm.testing.daemons import wait_until
-from tests.actors.tunnel.boxes import why_no_tunnels
 from tests.dataplane.lab import ENOUGH, Lab
 
-pytestmark = pytest.mark.skipif(bool(why_no_tunnels()), reason=why_no_tunnels())
+pytestmark = pytest.mark.needs("own-engine", "wireguard")
 
 
 def test_no_request_fails_while_all_nodes_replace_their_keys(nodes: Lab) -> None:

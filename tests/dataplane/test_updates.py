@@ -8,7 +8,7 @@ from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE
 from tests.dataplane.lab import HEALTH, NODES, ON_HOST, QUICK, READY_S, SERVE, Lab
 
-pytestmark = [pytest.mark.integration]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 TASKS = 3
 SERVER = f'exec chroot /host {" ".join(SERVE)} "$HOSTNAME" 80'

@@ -28,7 +28,6 @@ PASSWORD = FileUse(FileKind.SECRET, "db-password")
 SETTINGS = FileUse(FileKind.CONFIG, "settings")
 NOBODY = 65534
 SAME_GROUP = f"4321:{NOBODY}"
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may give files to other users")
 
 
 @pytest.fixture
@@ -112,7 +111,7 @@ async def test_path_as_an_argument(node: ProcessHarness, top: Path) -> None:
     assert await output(node, workload) == [DATA * 2]
 
 
-@needs_root
+@pytest.mark.needs("root")
 @pytest.mark.integration
 @pytest.mark.parametrize(
     ("reader", "mode", "can_read"),
@@ -133,7 +132,7 @@ async def test_a_user_reads_its_own_files_and_others_do_not(
         assert seen == ([DATA] if can_read else [])
 
 
-@needs_root
+@pytest.mark.needs("root")
 @pytest.mark.integration
 async def test_directory_that_keeps_the_user_out_is_named(node: ProcessHarness, top: Path) -> None:
     os.chmod(top, 0o700)
@@ -196,7 +195,7 @@ def test_mounts_of_a_container(node: ProcessHarness) -> None:
     ]
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 async def test_files_in_a_container(busybox_image: str, top: Path) -> None:
     """With a root file system that is read-only, another user than root, and a file system of its own above a secret."""
     harness = DockerHarness(busybox_image, top)
@@ -229,7 +228,7 @@ echo x 2>&1 >/etc/app/settings.toml"""
             assert DATA not in json.dumps(found)
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 async def test_root_in_a_container_cannot_change_its_files(busybox_image: str, top: Path) -> None:
     harness = DockerHarness(busybox_image, top)
     script = "echo x 2>&1 >/run/secrets/db-password; chmod 777 /run/secrets/db-password 2>&1; rm /run/secrets/db-password 2>&1"

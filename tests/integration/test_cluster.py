@@ -275,11 +275,10 @@ def test_processes_are_stopped_with_their_node_if_that_is_wanted(cluster: LocalC
     wait_until(lambda: cluster.run("svc", "logs", "s", node="m").split().count("up") == 2, "it has a successor")
 
 
+@pytest.mark.needs("pid-namespace")
 def test_a_daemon_in_a_process_namespace_of_its_own_is_stopped(cluster: LocalCluster) -> None:
     """It says that its process is number 1, or another one that is somebody else's here."""
     apart = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
-    if subprocess.run([*apart, "true"], capture_output=True).returncode:
-        pytest.skip("no process namespace can be made here")
     cluster.start("m")
     cluster.run("stop", node="m")
     state = ("--state-dir", str(cluster.directory / "m"))

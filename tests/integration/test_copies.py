@@ -6,7 +6,6 @@ A command that runs in its own process loads the parser, which `-X importtime` t
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -133,13 +132,15 @@ def children(pid: int) -> list[str]:
 @pytest.mark.parametrize(
     "before",
     [
-        pytest.param(("setpriv", "--no-new-privs"), id="it may gain no rights"),
-        pytest.param(("unshare", "--user", "--map-current-user"), id="another user namespace"),
+        pytest.param(("setpriv", "--no-new-privs"), id="it may gain no rights", marks=pytest.mark.needs("setpriv")),
+        pytest.param(
+            ("unshare", "--user", "--map-current-user"),
+            id="another user namespace",
+            marks=pytest.mark.needs("user-namespace"),
+        ),
     ],
 )
 def test_a_process_with_other_rights_runs_its_command_itself(node: LocalCluster, before: Sequence[str]) -> None:
-    if shutil.which(before[0]) is None or subprocess.run([*before, "true"], capture_output=True).returncode:
-        pytest.skip(f"{' '.join(before)} does not work here")
     done = typed(node, "svc", "ls", "-q", before=before)
     assert (done.returncode, PARSER in done.stderr) == (0, True)
 

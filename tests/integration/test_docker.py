@@ -13,7 +13,7 @@ import pytest
 
 from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
 
-pytestmark = [pytest.mark.docker, pytest.mark.integration]
+pytestmark = [pytest.mark.needs("engine"), pytest.mark.integration]
 
 SECOND_TAG = f"swarm-test-busybox:second-{secrets.token_hex(4)}"
 """Of this run: it is taken away at the end, and others may share the engine."""

@@ -15,7 +15,7 @@ import pytest
 from swarm.testing.daemons import local_cluster
 
 pytestmark = [
-    pytest.mark.docker,
+    pytest.mark.needs("engine"),
     pytest.mark.integration,
     # The library leaves the sockets of attached streams to the garbage collector.
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -103,7 +102,7 @@ def test_the_python_sdk_founds_and_leaves_clusters_one_right_after_the_other() -
             client.close()
 
 
-@pytest.mark.skipif(shutil.which("docker") is None, reason="the docker command is not installed")
+@pytest.mark.needs("docker")
 def test_the_docker_command_waits_for_a_service_and_shows_it(address: str) -> None:
     def run(*arguments: str) -> str:
         done = subprocess.run(

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
-from tests.executors.docker.machines import WHO, WORLD, Machine, machines, why_not
+from tests.executors.docker.machines import WHO, WORLD, Machine, machines
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 IMAGE = "swarm-test-busybox:latest"
 SERVER = f"mkdir -p /www/cgi-bin; echo '{WHO}' >/www/cgi-bin/who; chmod 755 /www/cgi-bin/who; exec httpd -f -p 0.0.0.0:80 -h /www"
@@ -63,8 +63,6 @@ class Spread:
 
 @pytest.fixture(scope="module")
 def spread(image_builder: Callable[[Any], str]) -> Iterator[Spread]:
-    if why := why_not():
-        pytest.skip(f"networks between machines cannot be tested here: {why}")
     with machines(2, image_builder) as (one, other), local_cluster() as cluster:
         found = Spread(cluster, {"m": one, "w": other})
         found.start("m", "up")

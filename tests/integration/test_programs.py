@@ -128,7 +128,7 @@ def test_files_of_a_process_of_another_node_are_copied(cluster: LocalCluster, tm
     check_files(cluster, "web", str(tmp_path / "task"), tmp_path)
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 def test_a_program_runs_in_a_container_of_another_node(cluster: LocalCluster, containers: str) -> None:
     check_program(cluster, containers)
     check_terminal(cluster, containers)
@@ -136,14 +136,14 @@ def test_a_program_runs_in_a_container_of_another_node(cluster: LocalCluster, co
     assert run(cluster, "exec", containers, "no-such-program")[0] in (126, 127)
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 def test_files_of_a_container_of_another_node_are_copied(
     cluster: LocalCluster, containers: str, tmp_path: Path
 ) -> None:
     check_files(cluster, containers, "/bin", tmp_path)
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 def test_docker_clients_of_a_manager_reach_containers_of_other_nodes(cluster: LocalCluster, containers: str) -> None:
     import docker
 

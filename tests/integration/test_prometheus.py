@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import subprocess
 import time
 import urllib.request
@@ -33,7 +32,7 @@ scrape_configs:
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.skipif(shutil.which("prometheus") is None, reason="Prometheus is not installed"),
+    pytest.mark.needs("prometheus"),
 ]
 
 

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from swarm.testing.daemons import local_cluster, wait_until
-from tests.executors.docker.machines import machines, why_not
+from tests.executors.docker.machines import machines
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 FILE = """
 services:
@@ -35,8 +35,6 @@ secrets:
 
 
 def test_a_stack_from_its_file_to_its_end(image_builder: Callable[[Any], str], tmp_path: Path) -> None:
-    if why := why_not():
-        pytest.skip(f"there can be no engine of its own here: {why}")
     file = tmp_path / "compose.yaml"
     file.write_text(FILE)
     (tmp_path / "password").write_text("one\n")

@@ -10,18 +10,16 @@ from typing import Any
 import pytest
 
 from swarm.testing.daemons import local_cluster, wait_until
-from tests.executors.docker.machines import machines, why_not
+from tests.executors.docker.machines import machines
 from tests.integration.test_networks import IMAGE, Spread
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 PROGRAM = "trap 'echo stopped >>/data/log; exit' TERM; echo started >>/data/log; while :; do sleep 1 & wait; done"
 
 
 def test_a_drain_takes_the_data_along(image_builder: Callable[[Any], str]) -> None:
     """Also what the service writes when it stops, which only the last pass can bring."""
-    if why := why_not():
-        pytest.skip(f"volumes cannot move between machines here: {why}")
     with machines(2, image_builder) as (one, other), local_cluster() as cluster:
         spread = Spread(cluster, {"m": one, "w": other})
         spread.start("m", "up")

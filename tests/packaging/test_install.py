@@ -16,7 +16,7 @@ import pytest
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.timeout(900),  # some 20 MB may have to be downloaded
-    pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed"),
+    pytest.mark.needs("git"),
 ]
 ROOT = Path(__file__).parents[2]
 CLUSTER = """

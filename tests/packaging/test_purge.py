@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.needs("user-namespace")
+
 SCRIPT = Path(__file__).parents[2] / "packaging/debian/postrm"
 PURGE = (
     'if [ -n "$2" ]; then mount --bind "$2" "$1/var/lib/swarm/volumes/disks/v1/data"; fi; DPKG_ROOT="$1" sh "$0" purge'
@@ -14,8 +16,6 @@ PURGE = (
 def purge(root: Path, mounted: Path | None = None) -> str:
     """Run it with its own view of the mounts. Returns what it said."""
     alone = ("unshare", "--map-root-user", "--mount")
-    if subprocess.run([*alone, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("this machine allows no namespaces")
     (root / "var/lib/swarm/volumes/disks/v1/data").mkdir(parents=True)
     command = [*alone, "sh", "-ec", PURGE, SCRIPT, root, mounted or ""]
     return subprocess.run(command, capture_output=True, text=True, check=True).stderr

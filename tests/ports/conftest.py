@@ -1,4 +1,4 @@
-"""A disk that is soon full."""
+"""Disks for tests: a small one that fills up, and real file systems on loop devices."""
 
 from __future__ import annotations
 
@@ -8,16 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.ports.storage.loop_disks import loop_disk, other_loop_disk  # noqa: F401 - fixtures
+
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """An empty file system of 400 KB. Users may mount none, nor may root in most containers: the test is skipped there."""
+    """An empty file system of 400 KB. The test must declare the need `tmpfs`."""
     directory = tmp_path / "small"
     directory.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", "size=400k", "tmpfs", str(directory)]
-    mounted = subprocess.run(command, capture_output=True, text=True)
-    if mounted.returncode:
-        why, _, _ = mounted.stderr.partition("\n")
-        pytest.skip(f"nothing can be mounted here: {why}")
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400k", "tmpfs", str(directory)], check=True)
     yield directory
     subprocess.run(["umount", str(directory)], check=True)

@@ -10,9 +10,6 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.chaos.net import why_not
-
-WHY_NOT = why_not("iptables", "sysctl")
 NEW_NET = 0x40000000
 
 

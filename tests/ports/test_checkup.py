@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ from swarm.ports.network.free_ports import free_port
 from swarm.ports.network.pings import largest_answered, why_no_connection
 from swarm.ports.system.checkup import check_machine
 from swarm.ports.system.kernel_tables import has_mesh, joined_networks, kernel_tables, wrong_settings
-from tests.ports.spaces import WHY_NOT, new_space
+from tests.ports.spaces import new_space
 
 RANGE = "32768\t32867\n"
 """A hundred ports for clients."""
@@ -99,14 +100,19 @@ async def test_a_port_accepts_connections_or_says_why_not() -> None:
     assert await why_no_connection("127.0.0.1", free_port()) == "connection refused"
 
 
+def probe_icmp_socket() -> str:
+    with suppress(PermissionError), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP):
+        return ""
+    return "this user may not send ICMP packets"
+
+
+@pytest.mark.needs(probe=probe_icmp_socket)
 async def test_echo_requests_of_all_sizes_are_answered() -> None:
     answered = await largest_answered(["127.0.0.1", "127.0.0.2"], [64, 1370], mark=7)
-    if not answered:
-        pytest.skip("this user may not send ICMP packets")
     assert answered == {"127.0.0.1": 1370, "127.0.0.2": 1370}
 
 
-@pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
+@pytest.mark.needs("netns", "iptables", "sysctl")
 def test_gateways_answer_on_a_network_whatever_the_firewalls_drop() -> None:
     with new_space() as one, new_space() as other:
         one.run("ip", "link", "add", "swarm-1", "type", "veth", "peer", "name", "swarm-1", "netns", other.name)

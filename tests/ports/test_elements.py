@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.ports.spaces import WHY_NOT, Space, new_space
+from tests.ports.spaces import Space, new_space
 
-pytestmark = pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
+pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 
 STORY = """
 import json, subprocess, trio

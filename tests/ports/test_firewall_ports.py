@@ -14,9 +14,9 @@ from swarm.ports.packets.flow_guard import TABLE, FlowGuard
 from swarm.ports.packets.flows import forget
 from swarm.ports.packets.reservations import Reservations
 from swarm.ports.packets.rule_news import RuleNews
-from tests.ports.spaces import WHY_NOT, Space, new_space
+from tests.ports.spaces import Space, new_space
 
-pytestmark = pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
+pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 
 TRANSLATED = "198.18.0.1"
 """Leads to port 9 and above of loopback, once `LEAD` holds."""

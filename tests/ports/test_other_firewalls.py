@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,10 +13,10 @@ from attrs import frozen
 
 from swarm.ports.packets.other_firewalls import READ_EVERY
 from swarm.testing.daemons import wait_until
-from tests.ports.spaces import WHY_NOT, Space, new_space
+from tests.ports.spaces import Space, new_space
 from tests.ports.stories import tell
 
-pytestmark = pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
+pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 
 PAGE = Path(__file__).parents[2] / "docs/ports.md"
 SERVE = """
@@ -114,15 +113,17 @@ def rules_of(space: Space, kind: str) -> list[str]:
     return [line for line in saved.splitlines() if line.startswith("-A")]
 
 
-@pytest.mark.parametrize("what", FIREWALLS)
+def needs_backend(kind: str) -> pytest.MarkDecorator:
+    return pytest.mark.needs(f"iptables-{kind}", f"ip6tables-{kind}")
+
+
+@pytest.mark.parametrize("what", [pytest.param(what, marks=needs_backend(FIREWALLS[what].kind)) for what in FIREWALLS])
 def test_what_refuses_everybody_lets_published_ports_pass_and_what_refuses_somebody_does_not(
     wired: tuple[Space, Space], what: str
 ) -> None:
     server, clients = wired
     firewall = FIREWALLS[what]
     tools = {f"iptables-{firewall.kind}": ("icmp", BANNED), f"ip6tables-{firewall.kind}": ("icmpv6", BANNED_6)}
-    if missing := [tool for tool in tools if shutil.which(tool) is None]:
-        pytest.skip(f"{', '.join(missing)} is not installed")
     for tool, (icmp, _) in tools.items():
         server.run(f"{tool}-restore", stdin=f"*filter\n{firewall.rules.format(icmp=icmp)}COMMIT\n")
     before = rules_of(server, firewall.kind)
@@ -139,12 +140,10 @@ def test_what_refuses_everybody_lets_published_ports_pass_and_what_refuses_someb
     assert rules_of(server, firewall.kind) == before
 
 
-@pytest.mark.parametrize("kind", ["nft", "legacy"])
+@pytest.mark.parametrize("kind", [pytest.param(kind, marks=needs_backend(kind)) for kind in ("nft", "legacy")])
 def test_rules_that_come_later_are_respected_by_the_running_node(wired: tuple[Space, Space], kind: str) -> None:
     server, clients = wired
     tool = f"iptables-{kind}"
-    if shutil.which(tool) is None:
-        pytest.skip(f"{tool} is not installed")
     looks = 1 if kind == "nft" else READ_EVERY  # the kernel tells of changes by the newer one
     tell(
         server,

@@ -126,7 +126,7 @@ async def test_a_port_is_closed_when_its_command_is_answered(was_serving: bool) 
             connected(int(place.split()[1]))
 
 
-@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+@pytest.mark.needs("ipv6")
 async def test_beside_the_rules_it_serves_ipv6_alone() -> None:
     async with relay_process(is_ipv6_only=True) as relay:
         with task("a") as a:

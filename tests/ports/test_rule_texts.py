@@ -24,7 +24,7 @@ from swarm.plan.mesh.marks import DOCKER_TABLE, docker_rules, ipv6_rules
 from swarm.plan.mesh.rules import content_of_nodes, rules, without_rules
 from swarm.ports.network.links import inet_rules
 from swarm.ports.packets import machine_settings, wireguard
-from tests.ports.spaces import WHY_NOT, Space, new_space
+from tests.ports.spaces import Space, new_space
 
 LAB = Path(os.environ.get("SWARM_LAB", ".lab")).absolute()
 TREES = sorted(tree.parents[2] for tree in LAB.glob("trees/*/usr/sbin/nft"))
@@ -112,7 +112,7 @@ def space() -> Iterator[Space]:
         yield made
 
 
-@pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
+@pytest.mark.needs("netns", "iptables", "sysctl")
 @pytest.mark.parametrize("tree", [None, *TREES], ids=lambda tree: tree.name if tree else "own")
 def test_nft_takes_all_texts(space: Space, tree: Path | None) -> None:
     command = ("unshare", "--mount", "sh", "-c", ENTER, str(tree)) if tree else ("nft",)

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from swarm.plan.mesh.addresses import address_rules
-from tests.ports.spaces import WHY_NOT, Space, new_space
+from tests.ports.spaces import Space, new_space
 from tests.ports.stories import tell
 
-pytestmark = pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
+pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from swarm.executors.docker.connection.engine import Engine
 from swarm.ports.network.free_ports import free_port
 from tests.wire.certs import TestCluster
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.needs("engine")
 
 
 @pytest.fixture(scope="module")

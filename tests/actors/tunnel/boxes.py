@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 import secrets
-import shutil
 import signal
 import subprocess
 import time
@@ -30,24 +29,13 @@ from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.links import Devices
 from swarm.ports.packets.wireguard import WireGuard
 from swarm.runtime import Ref, Scope
-from tests.chaos.net import why_not
 from tests.executors.docker.machines import run
-from tests.ports.spaces import Space, new_space
+from tests.ports.spaces import Space
 
 NETWORK, DEVICE = 7, "swarm4-7"
 MTU = 1370
 SOCKETS = "/run/wireguard"
 """Where `wireguard-go` listens: one directory for all namespaces, so each box has its own."""
-
-
-def why_no_tunnels() -> str:
-    """Why there can be no such machines here; empty when there can."""
-    if why := why_not("wg", "iptables", "sysctl", "unshare"):
-        return why
-    with new_space() as space:
-        device = subprocess.run([*space.inside, "ip", "link", "add", "try", "type", "wireguard"], capture_output=True)
-    has_tunnels = device.returncode == 0 or shutil.which("wireguard-go") is not None
-    return "" if has_tunnels else "the kernel has no WireGuard, and wireguard-go is not installed"
 
 
 class MemoryKeys:

@@ -9,12 +9,11 @@ import pytest
 from swarm.actors.tunnel.messages import LeaveTunnels, Wanted
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.runtime import open_scope
-from tests.actors.tunnel.boxes import Box, all_reached, boxes, cluster, until, why_no_tunnels
+from tests.actors.tunnel.boxes import Box, all_reached, boxes, cluster, until
 from tests.actors.tunnel.load import rotate_under_load
 from tests.executors.docker.machines import run
 
-WHY_NOT = why_no_tunnels()
-pytestmark = pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
+pytestmark = pytest.mark.needs("wireguard")
 
 
 @pytest.fixture

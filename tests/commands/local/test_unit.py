@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -43,7 +42,7 @@ def test_a_directory_cannot_write_lines_into_the_unit(capsys: pytest.CaptureFixt
     assert capsys.readouterr().out == ""
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here to read it")
+@pytest.mark.needs("systemd-analyze")
 @pytest.mark.parametrize("of_system", [True, False])
 def test_systemd_has_nothing_to_say_against_it(tmp_path: Path, of_system: bool) -> None:
     path = tmp_path / "swarm.service"

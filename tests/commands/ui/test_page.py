@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from typing import Any, cast
@@ -35,19 +34,17 @@ from swarm.wire.messages.control import (
 )
 from swarm.wire.messages.node import TaskLogLine
 from swarm.wire.messages.overview import ClusterChanges
-from tests.commands.ui.browser import Page, chromium, open_page
+from tests.commands.ui.browser import Page, open_page
 
 KEY = "c0ffee"
 EVIL = "<img src=x onerror=document.title='owned'>"
 NODES, TASKS = 1_000, 10_000
 IS_OPEN = "document.querySelector('#detail h2')?.textContent"
-NEEDED = "SWARM_BROWSER_NEEDED"
-"""Set by .ci/run: a machine without a browser fails, rather than test less in silence."""
 
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.timeout(900),  # a browser takes its time on a busy machine
-    pytest.mark.skipif(chromium() is None and not os.environ.get(NEEDED), reason="no Chromium on this machine"),
+    pytest.mark.needs("browser"),
 ]
 
 

@@ -37,7 +37,7 @@ def test_the_engines_socket_is_replaced(spec: ContainerSpec, mounts: tuple[Mount
     assert with_api_socket(spec, "", "") == (spec, ())
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 async def test_a_container_finds_the_socket_of_the_next_daemon_too(harness: DockerHarness, tmp_path: Path) -> None:
     place = tmp_path / "api"
     place.mkdir()

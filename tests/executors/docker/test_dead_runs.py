@@ -10,9 +10,8 @@ import pytest
 
 from swarm.testing.daemons import alive, wait_until
 from tests.executors.docker.dead_runs import remove_dead_runs
-from tests.executors.docker.machines import why_not
 
-pytestmark = [pytest.mark.integration, pytest.mark.skipif(bool(why_not()), reason=why_not())]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 RUN = """
 import subprocess, time

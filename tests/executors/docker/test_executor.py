@@ -7,7 +7,7 @@ import pytest
 from swarm.testing.executor_suite import ExecutorSuite
 from swarm.testing.files_suite import FilesSuite
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.needs("engine")
 
 
 class TestDockerExecutor(ExecutorSuite):

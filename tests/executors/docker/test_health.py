@@ -9,7 +9,7 @@ from swarm.executors.base import TaskExited
 from swarm.model.specs import HealthCheck
 from tests.executors.docker.world import DockerHarness, inspect, prepared, sh
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.needs("engine")
 
 
 def probe(test: str, retries: int = 2) -> HealthCheck:

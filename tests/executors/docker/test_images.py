@@ -18,7 +18,7 @@ from swarm.executors.docker.pulls import image_of_now
 from swarm.model.specs import ContainerSpec
 from tests.executors.docker.world import DockerHarness, prepared, running_executor
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.needs("engine")
 
 
 class Registry:

@@ -134,7 +134,7 @@ def task(harness: DockerHarness, *mounts: Mount, **labels: str) -> Workload:
     return harness.container(sh(harness, "sleep 600", mounts=mounts, labels=labels))
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 @pytest.mark.parametrize(
     ("theirs", "ours"),
     [
@@ -167,7 +167,7 @@ async def test_it_starts_once_nobody_else_writes_to_its_data(
         assert (await controller.start()).pid
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 async def test_who_only_reads_or_may_write_too_is_no_obstacle(harness: DockerHarness, tmp_path: Path) -> None:
     async with beside(harness, tmp_path) as (engine, volume), running_executor(harness.executor()) as executor:
         reader = await engine.run(f"{volume}:/x:ro")
@@ -181,7 +181,7 @@ async def test_who_only_reads_or_may_write_too_is_no_obstacle(harness: DockerHar
             assert (await started(executor.controller(workload))).pid
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 async def test_a_backup_that_began_beside_the_last_task_does_not_stop_an_update(
     harness: DockerHarness, tmp_path: Path
 ) -> None:

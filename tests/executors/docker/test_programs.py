@@ -131,7 +131,7 @@ async def test_an_engine_that_ends_within_its_answer_is_tried_again(said: bytes)
         await EngineCalls(dial).ask("GET", "/info")
 
 
-@pytest.mark.docker
+@pytest.mark.needs("engine")
 async def test_a_command_that_takes_too_long_ends_in_its_container(harness: DockerHarness) -> None:
     workload = sh(harness, "sleep 1000")
     task, executor = harness.container(workload), harness.executor()

@@ -16,7 +16,7 @@ from swarm.model.specs import ContainerSpec, GenericResource, Isolation, Mount, 
 from swarm.model.states import MountType, NetworkMode, Protocol
 from tests.executors.docker.world import DockerHarness, inspect, prepared, sh, started
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.needs("engine")
 
 
 async def output(harness: DockerHarness, workload: Workload) -> list[str]:
@@ -91,16 +91,15 @@ async def test_a_device_of_the_node_has_a_path_of_its_own(harness: DockerHarness
     assert await output(harness, harness.container(spec)) == ["3"]
 
 
-def has_every_capability() -> bool:
-    """Whether this machine may give all capabilities of its kernel away. Virtual machines for builds often may not."""
+def probe_all_capabilities() -> str:
+    """Virtual machines for builds often cannot grant every capability of their kernel."""
     last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
     bounds = re.search(r"CapBnd:\s*(\w+)", Path("/proc/self/status").read_text())
-    return bounds is not None and int(bounds[1], 16) == (1 << last + 1) - 1
+    has_all = bounds is not None and int(bounds[1], 16) == (1 << last + 1) - 1
+    return "" if has_all else "this machine lacks capabilities that privileged containers have"
 
 
-@pytest.mark.skipif(
-    not has_every_capability(), reason="this machine lacks capabilities that privileged containers have"
-)
+@pytest.mark.needs(probe=probe_all_capabilities)
 async def test_a_privileged_container_may_change_the_node(harness: DockerHarness) -> None:
     script = "mount -t tmpfs x /mnt 2>/dev/null && echo yes || echo no"
     plain, privileged = (sh(harness, script, isolation=Isolation(privileged=given)) for given in (False, True))

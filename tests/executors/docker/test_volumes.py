@@ -19,7 +19,7 @@ from swarm.model.states import FileKind
 from swarm.ports.storage.disk import make_directory, write_bytes
 from tests.executors.docker.world import DockerHarness, inspect, running_executor, sh
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.needs("engine")
 
 
 @pytest.fixture

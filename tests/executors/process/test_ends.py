@@ -362,10 +362,9 @@ print(dead() == [awaited.pid], awaited.wait())
 """
 
 
+@pytest.mark.needs("pid-namespace")
 async def test_as_process_1_the_node_gathers_no_zombies() -> None:
     """They counted against the container's limit of processes."""
     command = ["unshare", "--pid", "--fork", "--mount-proc", sys.executable, "-c", INIT]
     done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-    if done.returncode and b"unshare" in done.stderr:
-        pytest.skip("no process namespace can be made here")
     assert done.stdout.decode().split() == ["3", "True", "5"], done.stderr.decode()

@@ -42,7 +42,7 @@ async def test_a_task_has_started_once_its_check_succeeds(executor: ProcessExecu
         assert waiting.cancelled_caught, "it stays healthy"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may start tasks as other users")
+@pytest.mark.needs("root")
 @pytest.mark.parametrize("limits", [NO_RESOURCES, Resources(memory_bytes=1 << 30)], ids=["groupless", "grouped"])
 async def test_a_check_runs_as_the_user_of_its_task(executor: ProcessExecutor, limits: Resources) -> None:
     """Whom no control group lets in."""

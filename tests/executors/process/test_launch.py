@@ -137,13 +137,14 @@ async def test_missing_interpreter_fails_the_start_in_words(executor: ProcessExe
     await controller.remove()
 
 
-@pytest.mark.parametrize("shell_name", ["dash", "bash", "busybox"])
+@pytest.mark.parametrize(
+    "shell_name", [pytest.param(name, marks=pytest.mark.needs(name)) for name in ("dash", "bash", "busybox")]
+)
 async def test_every_shell_that_may_be_sh(
     shell_name: str, executor: ProcessExecutor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = shutil.which(shell_name)
-    if found is None:
-        pytest.skip(f"no {shell_name} on this machine")
+    assert found is not None
     (tmp_path / "sh").symlink_to(found)
     monkeypatch.setattr(shim, "SHELL", str(tmp_path / "sh"))
     variables = {"A=1 '\"$", "a.b=2", "SWARM__LINE=x"}

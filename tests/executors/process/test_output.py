@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import tempfile
 from itertools import pairwise
 from pathlib import Path
 
@@ -243,14 +244,20 @@ def fill(layout: Layout) -> int:
     return count
 
 
+def probe_holes() -> str:
+    with tempfile.NamedTemporaryFile() as file:
+        disk.append_bytes(file.name, bytes(2 * HOLE_BYTES))
+        has_holes = disk.punch_hole(file.name, 0, HOLE_BYTES) and disk.first_data(file.name) == HOLE_BYTES
+    return "" if has_holes else "the file system of the temporary directory has no holes"
+
+
+@pytest.mark.needs(probe=probe_holes)
 async def test_head_of_a_full_output_is_given_back_to_the_disk(layout: Layout) -> None:
     writer = disk.open_append(layout.output(Stream.STDOUT))
     count = fill(layout)
     size = tend(layout, Stream.STDOUT, 0)
     found = disk.facts(layout.output(Stream.STDOUT))
     assert found is not None
-    if found.disk_bytes > OUTPUT_BYTES_MAX:
-        pytest.skip("the file system of the temporary directory has no holes")
     assert found.disk_bytes <= OUTPUT_BYTES_KEPT + 2 * HOLE_BYTES
     os.write(writer, b"after\n")
     os.close(writer)
@@ -261,12 +268,6 @@ async def test_head_of_a_full_output_is_given_back_to_the_disk(layout: Layout) -
     assert numbers == list(range(count - len(numbers), count))
     assert len(numbers) >= OUTPUT_BYTES_KEPT // LINE_BYTES - 1
     assert await read(layout, LogOptions(tail=1)) == [b"after"]
-
-
-def has_holes(layout: Layout) -> bool:
-    path = layout.output(Stream.STDERR)
-    disk.append_bytes(path, bytes(2 * HOLE_BYTES))
-    return disk.punch_hole(path, 0, HOLE_BYTES) and disk.first_data(path) == HOLE_BYTES
 
 
 async def told(lines: Output, last: bytes) -> list[LogLine]:
@@ -280,10 +281,9 @@ async def told(lines: Output, last: bytes) -> list[LogLine]:
 
 
 @pytest.mark.parametrize("joined", [False, True])
+@pytest.mark.needs(probe=probe_holes)
 async def test_a_reader_that_is_slower_than_the_writer_is_told_of_the_gap(layout: Layout, joined: bool) -> None:
     """It was given what was no longer there as NUL bytes."""
-    if not has_holes(layout):
-        pytest.skip("the file system of the temporary directory has no holes")
     lines = Output(layout, LogOptions(follow=True, streams=(Stream.STDOUT,), joined=joined), lambda: False)
     count = fill(layout)
     before = [await anext(lines)]

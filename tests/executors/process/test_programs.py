@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -156,7 +155,7 @@ async def test_what_cannot_run_is_refused(tmp_path: Path) -> None:
             await controller.run_program(shell("true"))
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to become others")
+@pytest.mark.needs("root")
 async def test_a_program_runs_as_another_user(tmp_path: Path) -> None:
     async with task(tmp_path, user="nobody", dir="/") as controller:
         assert (

@@ -209,11 +209,18 @@ def test_smallest_cpu_limit_is_what_the_kernel_takes(tmp_path: Path) -> None:
     assert (tmp_path / "swarm-tasks" / "task" / "cpu.max").read_text() == "1000 100000"
 
 
-@pytest.mark.skipif(not cgroups.homes(), reason="no control group may be written to")
+def probe_cgroup_v2() -> str:
+    return "" if any(home.version == 2 for home in cgroups.homes()) else "no control group of version 2 is writable"
+
+
+def probe_cgroup_v2_controller() -> str:
+    top = next((home for home in cgroups.homes() if home.version == 2), None)
+    return "" if top and top.controllers else "no writable control group of version 2 has a controller"
+
+
+@pytest.mark.needs(probe=probe_cgroup_v2)
 def test_members_of_a_group_are_found_killed_and_the_group_removed() -> None:
     homes = tuple(home for home in cgroups.homes() if home.version == 2)
-    if not homes:
-        pytest.skip("no control group of version 2")
     group = cgroups.create(homes, "swarm-test-members", GroupLimits(pids=100))
     script = f"echo 0 > {group.tracked}/cgroup.procs; exec sleep 100"
     child = subprocess.Popen(["sh", "-c", script])
@@ -235,9 +242,7 @@ def test_members_of_a_group_are_found_killed_and_the_group_removed() -> None:
 @pytest.fixture
 def inner_group() -> Iterator[tuple[str, str]]:
     """A real group of version 2 that is not the top, and a controller which it may hand on."""
-    top = next((home for home in cgroups.homes() if home.version == 2), None)
-    if top is None or not top.controllers:
-        pytest.skip("no control group of version 2 with a controller")
+    top = next(home for home in cgroups.homes() if home.version == 2)
     controller = min(top.controllers)
     handed_on = Path(top.directory, "cgroup.subtree_control")
     was_handed_on = controller in handed_on.read_text().split()
@@ -251,6 +256,7 @@ def inner_group() -> Iterator[tuple[str, str]]:
         handed_on.write_text(f"-{controller}")
 
 
+@pytest.mark.needs(probe=probe_cgroup_v2_controller)
 def test_what_runs_in_a_group_steps_aside_for_limited_ones_below(inner_group: tuple[str, str]) -> None:
     """The shell beside a node that was started by hand kept all limits from being enforced."""
     directory, controller = inner_group

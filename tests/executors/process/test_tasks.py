@@ -6,6 +6,7 @@ import os
 import resource
 import signal
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,6 @@ from tests.executors.process.world import output, printed, shell, started, task
 pytestmark = pytest.mark.integration
 LIBRARY_SIGNALS = 0b11 << 31
 """32 and 33 belong to the C library, which lets nobody change them."""
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may start tasks as other users")
 
 
 @pytest.fixture
@@ -109,7 +109,7 @@ async def test_placeholders(executor: ProcessExecutor) -> None:
 
 
 # --- users --------------------------------------------------------------------------------------------------------------------
-@needs_root
+@pytest.mark.needs("root")
 async def test_user(executor: ProcessExecutor, tmp_path: Path) -> None:
     nobody = accounts.find("nobody")
     code = (
@@ -122,13 +122,13 @@ async def test_user(executor: ProcessExecutor, tmp_path: Path) -> None:
         assert found == [f"{(user,) * 3} {(group,) * 3} {sorted(groups)} {home}"]
 
 
-@needs_root
+@pytest.mark.needs("root")
 async def test_another_user_may_open_its_output_by_name(executor: ProcessExecutor) -> None:
     """As web servers do that log to /dev/stdout."""
     assert await output(executor, shell("echo seen >>/dev/stdout", user="nobody")) == ["seen"]
 
 
-@needs_root
+@pytest.mark.needs("root")
 async def test_user_who_may_not_execute_the_program(executor: ProcessExecutor, tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_text("#!/bin/sh\n")
@@ -137,7 +137,7 @@ async def test_user_who_may_not_execute_the_program(executor: ProcessExecutor, t
         await output(executor, task(str(program), user="nobody"))
 
 
-@needs_root
+@pytest.mark.needs("root")
 async def test_signals_of_another_user_are_as_at_a_fresh_start(executor: ProcessExecutor) -> None:
     workload = task("grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status", user="nobody")
     for line in await output(executor, workload):
@@ -174,7 +174,11 @@ async def test_what_became_root_under_a_node_that_is_not_is_told_and_tried_again
 EAT = "data = bytearray(300 << 20); print(len(data))"
 
 
-@pytest.mark.skipif("memory" not in cgroups.enforceable(cgroups.homes()), reason="no memory control group to write to")
+def probe_controller(name: str) -> str:
+    return "" if name in cgroups.enforceable(cgroups.homes()) else f"no {name} control group is writable"
+
+
+@pytest.mark.needs(probe=partial(probe_controller, "memory"))
 async def test_memory_limit_kills_the_task(executor: ProcessExecutor) -> None:
     workload = task(sys.executable, "-c", EAT, limits=Resources(memory_bytes=100 << 20))
     async with started(executor, workload) as (controller, running):
@@ -183,7 +187,7 @@ async def test_memory_limit_kills_the_task(executor: ProcessExecutor) -> None:
     assert cgroups.existing(cgroups.homes(), workload.task_id).directories == ()
 
 
-@pytest.mark.skipif("cpu" not in cgroups.enforceable(cgroups.homes()), reason="no CPU control group to write to")
+@pytest.mark.needs(probe=partial(probe_controller, "cpu"))
 async def test_cpu_limit_slows_the_task(executor: ProcessExecutor) -> None:
     code = "import time\nbegin, end = time.process_time(), time.time() + 1\nwhile time.time() < end: pass\n"
     code += "print(time.process_time() - begin)"

@@ -76,6 +76,7 @@ async def test_what_was_half_written_counts_for_nothing(tmp_path: Path) -> None:
     assert await files.known_tasks() == frozenset()
 
 
+@pytest.mark.needs("tmpfs")
 async def test_where_there_is_no_room_nothing_is_left(small_disk: Path) -> None:
     files = files_in(small_disk / "swarm", small_disk / "disk")
     with pytest.raises(TaskFilesFailed, match="cannot be used: No space left on device"):
@@ -84,6 +85,7 @@ async def test_where_there_is_no_room_nothing_is_left(small_disk: Path) -> None:
     assert await files.known_tasks() == frozenset()
 
 
+@pytest.mark.needs("tmpfs")
 async def test_tasks_leave_room_for_the_rest_of_the_machine(small_disk: Path) -> None:
     files = files_in(small_disk / "swarm", small_disk / "disk")
     with pytest.raises(TaskFilesFailed, match="No space left on device"):
@@ -113,8 +115,6 @@ def writable(root: Path) -> None:
 
 
 def of_another(root: Path) -> None:
-    if os.geteuid():
-        pytest.skip("only root can give a directory away")
     root.mkdir()
     os.chown(root, 12345, 12345)
 
@@ -123,7 +123,9 @@ def plain_file(root: Path) -> None:
     root.write_bytes(b"")
 
 
-@pytest.mark.parametrize("plant", [link, writable, of_another, plain_file])
+@pytest.mark.parametrize(
+    "plant", [link, writable, pytest.param(of_another, marks=pytest.mark.needs("root")), plain_file]
+)
 async def test_what_others_may_have_made_is_not_used(
     plant: Callable[[Path], None], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -75,6 +75,7 @@ async def test_the_file_is_private_and_nothing_is_lost_without_a_close(tmp_path:
 
 
 @pytest.mark.integration
+@pytest.mark.needs("tmpfs")
 async def test_an_agent_that_is_restarted_reads_its_record_on_a_full_disk(small_disk: Path) -> None:
     """Its daemon ended with it, though nothing was to be written: SQLite wanted room for files of its own."""
     store, next_start = SqliteTaskStore(small_disk), SqliteTaskStore(small_disk)

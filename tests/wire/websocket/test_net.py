@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import math
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -189,7 +188,6 @@ def TcpAddress(listener: trio.SocketListener) -> str:
     return TcpStreams().local_address(listener)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="an option of Linux")
 async def test_both_ends_give_a_connection_up_that_nobody_acknowledges() -> None:
     """Else managers whose network was gone for a while find each other only when TCP tries again."""
     streams = TcpStreams()

@@ -17,7 +17,9 @@ from swarm.model.addresses.subnets import NetworkPlace
 from swarm.ports.network.links import Devices
 from swarm.ports.network.rule_tables import RuleTable
 from tests.executors.docker.cluster_networks.test_networks import BACKEND, place, started, workload
-from tests.executors.docker.machines import Machine, machines, why_not
+from tests.executors.docker.machines import Machine, machines
+
+pytestmark = pytest.mark.needs("own-engine")
 
 WEB, NONE = "10.64.0.9", "10.64.0.10"
 ASKED = 24
@@ -46,8 +48,6 @@ UNSEEN = (
 
 @pytest.fixture(scope="module")
 def two(image_builder: Callable[[Any], str]) -> Iterator[list[Machine]]:
-    if why := why_not():
-        pytest.skip(f"networks between engines cannot be tested here: {why}")
     with machines(2, image_builder) as made:
         yield made
 

@@ -13,6 +13,8 @@ import trio
 from tests.executors.docker.cluster_networks.test_networks_ipv6 import BACKEND, WEB, answers, nodes, two
 from tests.executors.docker.machines import Machine
 
+pytestmark = pytest.mark.needs("own-engine")
+
 __all__ = ["two"]
 
 TOOLS = {"iptables": "icmp", "ip6tables": "icmpv6"}

@@ -24,7 +24,9 @@ from swarm.model.states import PublishMode
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.links import Devices
 from swarm.ports.network.tools import LinkError
-from tests.executors.docker.machines import WHO, WORLD, Machine, machines, run, why_not
+from tests.executors.docker.machines import WHO, WORLD, Machine, machines, run
+
+pytestmark = pytest.mark.needs("own-engine")
 
 BACKEND = Network("backend", 1, "10.64.0.0/16")
 FRONT = Network("front", 2, "10.65.0.0/16")
@@ -34,8 +36,6 @@ IDS = SystemEntropy()
 
 @pytest.fixture(scope="module")
 def two(image_builder: Callable[[Any], str]) -> Iterator[list[Machine]]:
-    if why := why_not():
-        pytest.skip(f"networks between engines cannot be tested here: {why}")
     with machines(2, image_builder) as made:
         yield made
 

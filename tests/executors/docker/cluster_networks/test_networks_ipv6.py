@@ -16,7 +16,9 @@ from swarm.executors.docker.cluster_networks import networks
 from swarm.model.objects import Network, TaskAddress
 from swarm.model.specs import ContainerSpec
 from tests.executors.docker.cluster_networks.test_networks import place, started, workload
-from tests.executors.docker.machines import PREFIX_IPV6, Machine, machines, why_not
+from tests.executors.docker.machines import PREFIX_IPV6, Machine, machines
+
+pytestmark = pytest.mark.needs("own-engine")
 
 SUBNET = "fd12:3456:789a:1::/64"
 BACKEND = Network("backend", 1, "10.64.0.0/16", subnet_ipv6=SUBNET)
@@ -27,8 +29,6 @@ ASKED = 24
 
 @pytest.fixture(scope="module")
 def two(image_builder: Callable[[Any], str]) -> Iterator[list[Machine]]:
-    if why := why_not():
-        pytest.skip(f"networks between engines cannot be tested here: {why}")
     with machines(2, image_builder) as made:
         yield made
 

@@ -15,12 +15,10 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.docker.cluster_networks.config import check_routes, guard_rules, tunnel_names
 from swarm.model.addresses.subnets import VXLAN_PORT, NetworkPlace, bridge_name
 from swarm.ports.network.links import Devices
-from tests.chaos.net import why_not
 from tests.executors.docker.machines import run
 from tests.ports.spaces import Space
 
-WHY_NOT = why_not("bridge", "busybox")
-pytestmark = pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
+pytestmark = pytest.mark.needs("netns", "bridge", "busybox")
 
 NUMBER = 1
 PLACE = NetworkPlace("backend", NUMBER, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.1")

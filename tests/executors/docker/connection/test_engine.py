@@ -17,7 +17,7 @@ from swarm.executors.docker.connection.engine import Engine
 from swarm.model.ids import ClusterId
 from tests.executors.docker.world import DockerHarness, inspect, prepared, sh, started
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.needs("engine")
 
 
 # --- others on the same engine ----------------------------------------------------------------------------------------------
@@ -124,7 +124,7 @@ class Cable:
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # the SDK drops its sockets unclosed
-@pytest.mark.skipif("DOCKER_HOST" in os.environ, reason="the engine is not at the usual socket")
+@pytest.mark.needs(probe=lambda: "the engine is not at the default socket" if "DOCKER_HOST" in os.environ else "")
 async def test_end_that_happens_while_the_engine_cannot_be_reached(harness: DockerHarness, tmp_path: Path) -> None:
     cable = Cable(tmp_path / "engine.sock")
     workload = harness.container(sh(harness, "sleep 0.6; exit 8"))

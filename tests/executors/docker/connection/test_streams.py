@@ -18,7 +18,7 @@ from swarm.executors.docker.engine_events import Changes, EventStream
 from swarm.model.ids import NodeId, TaskId
 from tests.executors.docker.world import DockerHarness
 
-pytestmark = pytest.mark.docker
+pytestmark = pytest.mark.needs("engine")
 
 EVENTS = "/events"
 

@@ -229,6 +229,7 @@ async def test_a_full_disk_takes_nothing_and_works_again_later(tmp_path: Path, m
 
 
 @pytest.mark.integration
+@pytest.mark.needs("tmpfs")
 async def test_a_really_full_disk(small_disk: Path) -> None:
     (small_disk / "ballast").write_bytes(b"x" * 150_000)
     async with opened(small_disk / "raft") as (store, _):

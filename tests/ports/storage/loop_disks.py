@@ -1,0 +1,107 @@
+"""Real ext4, XFS and btrfs file systems on loop devices, with simulated power loss.
+
+    def test_marker_survives(loop_disk: LoopDisk) -> None:  # runs once for each file system
+        write_marker(loop_disk.path)
+        loop_disk.lose_power()
+        assert read_marker(loop_disk.path)
+
+Tests under `tests/ports` have the fixtures; others import them from here.
+
+A power loss is the shutdown ioctl without a log flush, as in xfstests, followed by a remount. It discards everything that the
+file system has not yet written to its device. It does not model a disk that loses the contents of its own write cache.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import struct
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from attrs import frozen
+
+FILE_SYSTEMS = ("ext4", "xfs", "btrfs")
+IMAGE_BYTES = 320 << 20
+"""mkfs.xfs refuses less than 300 MB. The image is sparse."""
+
+_FS_IOC_SHUTDOWN = 0x8004587D
+_SHUTDOWN_NOLOGFLUSH = 2
+_MOUNT_OPTIONS = {"ext4": "loop,commit=300", "xfs": "loop", "btrfs": "loop,commit=300"}
+"""A periodic commit in the middle of a test would hide a missing sync. XFS has no such mount option."""
+
+
+@frozen
+class LoopDisk:
+    """A mounted file system that belongs to one test."""
+
+    file_system: str
+    image: Path
+    path: Path
+    """The mount point."""
+
+    def flush(self) -> None:
+        """Write everything to the device, as the kernel would have done after a few minutes."""
+        _run("sync", "--file-system", self.path)
+
+    def lose_power(self) -> None:
+        """Discard all unflushed writes and mount the file system again. No file on it may be open."""
+        descriptor = os.open(self.path, os.O_RDONLY)
+        try:
+            fcntl.ioctl(descriptor, _FS_IOC_SHUTDOWN, struct.pack("I", _SHUTDOWN_NOLOGFLUSH))
+        except OSError as error:
+            if error.errno == errno.ENOTTY:
+                raise OSError(f"this kernel cannot shut down {self.file_system}") from error
+            raise
+        finally:
+            os.close(descriptor)
+        _run("umount", self.path)
+        self.mount()
+
+    def mount(self) -> None:
+        """Mount the image. Unmounting releases the loop device."""
+        _run("mount", "-t", self.file_system, "-o", _MOUNT_OPTIONS[self.file_system], self.image, self.path)
+
+
+@contextmanager
+def mount_new_disk(file_system: str, directory: Path) -> Iterator[LoopDisk]:
+    """Create an empty file system in the new `directory` and keep it mounted during the block."""
+    disk = LoopDisk(file_system, directory / "image", directory / "mount")
+    disk.path.mkdir(parents=True)
+    with disk.image.open("xb") as image:
+        image.truncate(IMAGE_BYTES)
+    try:
+        _run(f"mkfs.{file_system}", "-q", disk.image)
+        disk.mount()
+        yield disk
+    finally:
+        if disk.path.is_mount():
+            _run("umount", "--lazy", disk.path)  # the traceback of a failed test may still hold files open
+        disk.image.unlink()
+
+
+_PARAMS = [pytest.param(name, marks=pytest.mark.needs(name)) for name in FILE_SYSTEMS]
+
+
+@pytest.fixture(params=_PARAMS)
+def loop_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LoopDisk]:
+    """Run the test once on each file system."""
+    with mount_new_disk(request.param, tmp_path / "loop-disk") as disk:
+        yield disk
+
+
+@pytest.fixture(params=_PARAMS)
+def other_loop_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LoopDisk]:
+    """Provide a second disk. A test that takes both runs on all nine pairs of file systems."""
+    with mount_new_disk(request.param, tmp_path / "other-loop-disk") as disk:
+        yield disk
+
+
+def _run(*command: str | Path) -> None:
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise OSError(f"{' '.join(map(str, command))} failed: {result.stderr.strip()}")
