@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
+from posixpath import normpath
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
@@ -152,7 +153,7 @@ def with_volumes(config: JsonObject, left: Mapping[str, str], image_volumes: Col
     found: list[Any] = []
     for mount in mounts:
         assert isinstance(mount, dict), "a mount is an object"
-        target = str(mount["Target"])
+        target = normpath(str(mount["Target"]))  # the engine reports `/data/` as `/data`
         if mount["Type"] == "volume" and not mount["Source"] and target in left:
             taken[target] = left[target]
             mount = {**mount, "Source": left[target]}
@@ -160,7 +161,7 @@ def with_volumes(config: JsonObject, left: Mapping[str, str], image_volumes: Col
     tmpfs, binds = host.get("Tmpfs"), host.get("Binds")
     covered = {mount["Target"] for mount in found} | set(tmpfs if isinstance(tmpfs, dict) else ())
     covered |= {str(bind).split(":")[1] for bind in (binds if isinstance(binds, list) else ())}
-    for target in sorted(set(image_volumes) & left.keys() - covered):
+    for target in sorted(set(map(normpath, image_volumes)) & left.keys() - set(map(normpath, covered))):
         taken[target] = left[target]
         found.append({"Type": "volume", "Source": left[target], "Target": target})
     if not taken:
