@@ -15,10 +15,10 @@ from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.copies.loss import given_up, only_on
 from swarm.plan.nodes.departure import departure
 from swarm.plan.nodes.fencing import fence
 from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, may_run_on
+from swarm.plan.volumes.failover import given_up, only_on
 from swarm.plan.wording import listed
 from swarm.runtime.errors import ErrorCode, SwarmError
 

@@ -19,11 +19,12 @@ from swarm.model.rules.containers import volume_name_problem
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.copies.copies import trouble
-from swarm.plan.copies.loss import started_from_copy
-from swarm.plan.moves.moves import begun, can_move, is_lost, together
+from swarm.plan.volumes.failover import started_from_copy
 from swarm.plan.volumes.groups import services_with
-from swarm.plan.volumes.homes import node_of, users_of
+from swarm.plan.volumes.migration import begun, is_lost, together
+from swarm.plan.volumes.placement import node_of, users_of
+from swarm.plan.volumes.replication import trouble
+from swarm.plan.volumes.targets import can_move
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.volumes import SetCopies, VolumeView
 

@@ -35,9 +35,7 @@ from swarm.model.objects import Cluster, JoinTokens, ManagerLock, ManagerStatus,
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Planner
-from swarm.plan.copies.planner import CopiesPlanner
 from swarm.plan.drivers.planner import DriversPlanner
-from swarm.plan.moves.planner import MovesPlanner
 from swarm.plan.nodes.numbers import NumbersPlanner
 from swarm.plan.nodes.root import RootPlanner
 from swarm.plan.nodes.runtimes import RuntimesPlanner
@@ -50,7 +48,9 @@ from swarm.plan.schedule.planner import Scheduler
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
+from swarm.plan.volumes.migration_planner import MovesPlanner
 from swarm.plan.volumes.planner import VolumesPlanner
+from swarm.plan.volumes.replication_planner import CopiesPlanner
 from swarm.runtime.actor import Actor
 from swarm.runtime.scope import Scope
 

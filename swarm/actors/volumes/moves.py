@@ -1,6 +1,6 @@
 """The actor `volume-moves`, on the leader: tells nodes which volumes to give and take, and stores what they report.
 
-`plan/moves` and `plan/copies` decide, and their planners take all other steps.
+`plan/volumes` decides, and its planners take all other steps.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from swarm.model.copies import CopyRound, Recovery
 from swarm.model.ids import NodeId
 from swarm.model.states import MoveStep
 from swarm.model.store.view import StoreView
-from swarm.plan.copies.copies import copied as kept
-from swarm.plan.copies.loss import day_of, recovered, returned, set_aside
-from swarm.plan.moves.moves import copied, with_others
 from swarm.plan.networks.directory import address_of
+from swarm.plan.volumes.failover import day_of, recovered, returned, set_aside
+from swarm.plan.volumes.migration import copied, with_others
+from swarm.plan.volumes.replication import copied as kept
 from swarm.runtime.actor import on
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.addresses import join_address

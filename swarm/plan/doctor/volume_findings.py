@@ -12,12 +12,12 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.copies.copies import trouble
-from swarm.plan.copies.words import loss_of
 from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.words import shortened, typed
 from swarm.plan.drivers.place import volume_text
 from swarm.plan.schedule.by_volume import by_stay
+from swarm.plan.volumes.explain import loss_of
+from swarm.plan.volumes.replication import trouble
 
 WAIT_S = 30.0
 """How long a new task may wait for its volume, as while a disk is made or leaves another node. Until then it is a suggestion."""

@@ -14,7 +14,7 @@ from swarm.model.states import Availability, ClaimStep, NodeState, Sharing, Volu
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.drivers.steps import description_of, users
-from swarm.plan.volumes.homes import Stay
+from swarm.plan.volumes.placement import Stay
 from swarm.plan.wording import listed
 
 WITHOUT = "cannot have its volume"

@@ -9,10 +9,10 @@ from swarm.model.events import Event
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task, TaskStatus, Volume
 from swarm.model.states import MoveStep, NodeState, TaskState
-from swarm.plan.moves.moves import copied
 from swarm.plan.nodes.assignments import as_sent
 from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.slices import Slices
+from swarm.plan.volumes.migration import copied
 
 SLICE = 500
 """Tasks that move in one slice: a few milliseconds."""

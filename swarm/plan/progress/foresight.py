@@ -18,7 +18,6 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.states import Availability, NodeState, Role, TaskState
 from swarm.model.store.node_names import node_name, task_name
 from swarm.model.store.store import Store
-from swarm.plan.moves.planner import MovesPlanner
 from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, Leases
 from swarm.plan.nodes.liveness import (
     FINDING_PERIOD_S_MIN,
@@ -34,6 +33,7 @@ from swarm.plan.progress.foreseen import ForeseenTask, Foresight, Outage
 from swarm.plan.progress.preview import PLANNERS, copied
 from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.slices import Slices
+from swarm.plan.volumes.migration_planner import MovesPlanner
 
 ROUNDS_MAX = 2_000
 """Decisions followed by what the nodes do. A drain of a full node needs some ten."""

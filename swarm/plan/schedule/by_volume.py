@@ -20,7 +20,7 @@ from swarm.plan.schedule.companions import companion_of, stay_with_companion, st
 from swarm.plan.schedule.filters import failure, is_ready, obstacle
 from swarm.plan.schedule.fleet import Fleet
 from swarm.plan.schedule.need import Demand
-from swarm.plan.volumes.homes import Stay, stay_of, volumes_of
+from swarm.plan.volumes.placement import Stay, stay_of, volumes_of
 
 Claims: TypeAlias = "dict[str, set[NodeId]]"
 """By volume, the nodes that its tasks get in this plan."""

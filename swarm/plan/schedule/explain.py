@@ -35,7 +35,7 @@ from swarm.plan.schedule.filters import (
 )
 from swarm.plan.schedule.need import Demand, Need, demand_of
 from swarm.plan.schedule.room import Room
-from swarm.plan.volumes.homes import Stay
+from swarm.plan.volumes.placement import Stay
 from swarm.plan.wording import cores, plural, size
 
 MIB = 1 << 20

@@ -24,7 +24,7 @@ from swarm.plan.schedule.filters import is_offer_changed
 from swarm.plan.schedule.fleet import Fleet
 from swarm.plan.schedule.need import Demand, Need, Shape, need_of, shape_of
 from swarm.plan.schedule.pools import ENTRIES_MAX, GroupStanding, Pool
-from swarm.plan.volumes.homes import Stay
+from swarm.plan.volumes.placement import Stay
 
 RETRY = "*"
 """The key for all groups that found no node."""

@@ -29,7 +29,7 @@ from swarm.model.specs import (
 from swarm.model.states import MountType
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.versions import spec_version
-from swarm.plan.volumes.homes import Stay
+from swarm.plan.volumes.placement import Stay
 
 Shape: TypeAlias = Hashable
 

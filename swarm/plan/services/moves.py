@@ -11,7 +11,7 @@ from swarm.plan.services.context import NodeCondition, ServiceContext, because, 
 from swarm.plan.services.restart import end_text
 from swarm.plan.services.slots import Slot, given_up_task
 from swarm.plan.services.successor import Repair, kept_restarts, new_task
-from swarm.plan.volumes.homes import has_the_only_data
+from swarm.plan.volumes.placement import has_the_only_data
 
 
 def must_move(ctx: ServiceContext, task: Task) -> bool:

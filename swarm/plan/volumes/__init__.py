@@ -1,1 +1,1 @@
-"""Local volumes: which nodes have their data, and which tasks have to go there."""
+"""Local volumes: where their data is, which tasks may use it, and how it is migrated, replicated and failed over."""

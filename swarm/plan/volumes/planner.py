@@ -1,7 +1,7 @@
 """Records which nodes have the data of local volumes, once tasks have written there.
 
-The scheduler sends tasks to these nodes (`homes.py`). Nothing here stops or moves a task: what runs says where the data are, so
-an upgraded cluster learns it from its tasks. Managers of earlier versions do not know volumes; until they are upgraded,
+The scheduler sends tasks to these nodes (`placement.py`). Nothing here stops or moves a task: what runs says where the data is,
+so an upgraded cluster learns it from its tasks. Managers of earlier versions do not know volumes; until they are upgraded,
 nothing is recorded.
 """
 
@@ -21,7 +21,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
-from swarm.plan.volumes.homes import LocalVolume, recorded, volumes_of
+from swarm.plan.volumes.placement import LocalVolume, recorded, volumes_of
 
 CHECK_AGAIN_S = 60.0
 """Seconds between two checks whether the last manager was upgraded."""

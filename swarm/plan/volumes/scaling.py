@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from swarm.model.ids import Slot
 from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.homes import volumes_of
 from swarm.plan.volumes.local_state import untracked_state
+from swarm.plan.volumes.placement import volumes_of
 from swarm.plan.wording import listed
 
 

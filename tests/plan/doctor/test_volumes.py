@@ -8,12 +8,12 @@ from attrs import evolve
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId
 from swarm.model.states import Availability, MoveStep, TaskState
-from swarm.plan.copies.loss import recovered, set_aside
 from swarm.plan.doctor.facts import Finding
 from swarm.plan.doctor.volume_findings import WAIT_S, volume_findings, wait_findings
-from swarm.plan.moves.moves import copied
-from tests.plan.copies.world import CopyingWorld, copying
+from swarm.plan.volumes.failover import recovered, set_aside
+from swarm.plan.volumes.migration import copied
 from tests.plan.drivers import world as drivers
+from tests.plan.volumes.replication_world import CopyingWorld, copying
 from tests.plan.volumes.world import database
 from tests.plan.world import World
 

@@ -20,7 +20,7 @@ from swarm.plan.progress.foreseen import Foresight
 from swarm.plan.progress.foresight import NO_QUORUM, Happening, foresee, newcomers
 from swarm.plan.progress.preview import PLANNERS
 from swarm.plan.slices import in_one_go
-from tests.plan.moves.world import MovingWorld
+from tests.plan.volumes.migration_world import MovingWorld
 from tests.plan.volumes.world import database
 from tests.plan.world import CountingIds, World, spec
 

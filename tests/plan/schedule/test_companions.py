@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from swarm.model.specs import ContainerSpec, Isolation, Mount, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.plan.schedule.explain import explain
-from tests.plan.moves.world import MovingWorld
+from tests.plan.volumes.migration_world import MovingWorld
 from tests.plan.volumes.world import World
 from tests.plan.world import FAST
 

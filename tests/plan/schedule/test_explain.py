@@ -24,7 +24,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, MountType, NodeState, Origin, PublishMode, Role, TaskState
 from swarm.plan.schedule.explain import Explanation, explain, explain_spec
-from swarm.plan.volumes.homes import Stay
+from swarm.plan.volumes.placement import Stay
 from swarm.plan.wording import cores, counted, plural, size
 from tests.plan.schedule.world import GIB, World
 

@@ -11,13 +11,13 @@ import trio
 from attrs import evolve
 
 import swarm.actors.volumes.moves as volume_moves
-import swarm.plan.copies.loss as loss
 import swarm.plan.schedule.by_volume as placing
+import swarm.plan.volumes.failover as loss
 from swarm.model.copies import OnLoss
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import NodeState
 from swarm.plan.nodes.leases import Leases
-from swarm.plan.volumes import homes
+from swarm.plan.volumes import placement as homes
 from swarm.runtime.errors import SwarmError
 from swarm.testing.executor import SimulatedTask
 from swarm.testing.faults import heal

@@ -12,8 +12,8 @@ import trio
 from attrs import evolve
 
 import swarm.actors.volumes.moves as volume_moves
-import swarm.plan.moves.moves as steps
 import swarm.plan.schedule.by_volume as placing
+import swarm.plan.volumes.migration as steps
 import swarm.plan.volumes.planner as planner
 from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeContext
@@ -25,7 +25,7 @@ from swarm.executors.base import Running
 from swarm.model.objects import Home
 from swarm.model.specs import ContainerSpec, Mount, NodeDescription, Replicated, RestartPolicy, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, NodeState
-from swarm.plan.volumes import homes
+from swarm.plan.volumes import placement as homes
 from swarm.testing.executor import SimulatedTask
 from swarm.testing.faults import FAULTS, draw_faults, heal
 from swarm.testing.sim.containers import ContainerController, SimulatedContainers

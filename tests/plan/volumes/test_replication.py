@@ -11,9 +11,9 @@ from swarm.model.objects import Home, Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated
 from swarm.model.states import Availability, NodeState
 from swarm.model.versions import VOLUME_HOMES
-from swarm.plan.copies.copies import AWAY_S, trouble
-from swarm.plan.copies.planner import CopiesPlanner
-from tests.plan.copies.world import CopyingWorld, copying
+from swarm.plan.volumes.replication import AWAY_S, trouble
+from swarm.plan.volumes.replication_planner import CopiesPlanner
+from tests.plan.volumes.replication_world import CopyingWorld, copying
 from tests.plan.volumes.world import database
 from tests.plan.world import nothing_to_do
 

@@ -12,8 +12,8 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.states import MoveStep, TaskState
 from swarm.plan.base import Planner
-from swarm.plan.moves.moves import begun, copied, with_others
-from swarm.plan.moves.planner import MovesPlanner
+from swarm.plan.volumes.migration import begun, copied, with_others
+from swarm.plan.volumes.migration_planner import MovesPlanner
 from tests.plan import world as base
 from tests.plan.volumes.world import World
 

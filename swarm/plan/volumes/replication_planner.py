@@ -15,9 +15,9 @@ from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
-from swarm.plan.copies.copies import Next, next_copy
-from swarm.plan.copies.loss import lost_home, next_recovery
+from swarm.plan.volumes.failover import lost_home, next_recovery
 from swarm.plan.volumes.groups import group_of
+from swarm.plan.volumes.replication import Next, next_copy
 
 
 @frozen

@@ -14,11 +14,11 @@ from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task, Volume
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.copies.copies import copied
-from swarm.plan.copies.loss import recovered, set_aside
-from swarm.plan.copies.planner import CopiesPlanner
 from swarm.plan.nodes.fencing import fence
-from tests.plan.moves.world import MovingWorld
+from swarm.plan.volumes.failover import recovered, set_aside
+from swarm.plan.volumes.replication import copied
+from swarm.plan.volumes.replication_planner import CopiesPlanner
+from tests.plan.volumes.migration_world import MovingWorld
 from tests.plan.volumes.world import database
 
 

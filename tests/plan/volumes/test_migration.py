@@ -15,10 +15,10 @@ from swarm.model.specs import ContainerSpec, Mount, Replicated, ResourceRequirem
 from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import Stumbled
-from swarm.plan.moves import moves
-from swarm.plan.moves.moves import Targets, copied, moves_from, next_step, with_others
-from swarm.plan.moves.planner import MovesPlanner
-from tests.plan.moves.world import MovingWorld
+from swarm.plan.volumes import migration as moves
+from swarm.plan.volumes.migration import Targets, copied, moves_from, next_step, with_others
+from swarm.plan.volumes.migration_planner import MovesPlanner
+from tests.plan.volumes.migration_world import MovingWorld
 from tests.plan.volumes.world import database
 from tests.plan.world import nothing_to_do
 

@@ -12,26 +12,22 @@ without effect when one of its nodes is lost; the data are then where they were.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable
 
 from attrs import evolve
 
 from swarm.model.changes import Advance, Group, Update
-from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
+from swarm.model.ids import Instant, NodeId
 from swarm.model.mounts import volume_names
 from swarm.model.objects import Home, Move, Node, Task, Volume
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import about
-from swarm.plan.schedule.filters import failures
-from swarm.plan.schedule.need import demand_of
-from swarm.plan.schedule.room import Room
 from swarm.plan.volumes.groups import group_of
-from swarm.plan.volumes.homes import unfinished, wanted_with
+from swarm.plan.volumes.placement import unfinished
+from swarm.plan.volumes.targets import Targets, can_move
 
 
 def begun(volume: Volume, target: NodeId, ticket: str, now: Instant, *, is_drain: bool = False) -> Volume:
@@ -134,47 +130,7 @@ def _is_drained(node: Node | None) -> bool:
     return node is not None and node.spec.availability is Availability.DRAIN
 
 
-def can_move(node: Node) -> bool:
-    """Whether the node knows how to give and take volumes."""
-    return node.description.version >= VOLUME_HOMES and "docker" in node.description.executors
-
-
 # --- drained nodes -------------------------------------------------------------------------------------------------
-class Targets:
-    """The nodes that could take tasks with their volumes. What has to go there already is taken out of their room."""
-
-    def __init__(self, view: StoreView) -> None:
-        self._view = view
-        self._rooms = {
-            node.id: Room(order, node, view.usage(node.id)) for order, node in enumerate(view.nodes()) if can_move(node)
-        }
-        self._coming: dict[TaskId, tuple[NodeId, ServiceId]] = {}
-        for name, move in [(volume.name, volume.move) for volume in view.volumes.all() if volume.move is not None]:
-            for task in wanted_with(view, name):
-                self.claim(task, move.target)
-
-    def claim(self, task: Task, target: NodeId) -> None:
-        """The task has to go to this node."""
-        spec, room = self._view.spec_of(task), self._rooms.get(target)
-        if spec is not None and room is not None and task.node_id != target and task.id not in self._coming:
-            demand = demand_of(spec, self._view.networks)
-            room.claim(demand.need, demand.ports)
-            self._coming[task.id] = target, task.service_id
-
-    def best(self, task: Task) -> NodeId | None:
-        """The node with the fewest tasks that would take this one if its volumes were there."""
-        service = self._view.service(task.service_id)
-        if service is None:
-            return None
-        demand, coming = demand_of(service.spec, self._view.networks), Counter(self._coming.values())
-        active: dict[NodeId, int] = {}
-        for id, room in self._rooms.items():
-            replicas = self._view.usage(id).active_by_service.get(service.id, 0) + coming[id, service.id]
-            if id != task.node_id and not failures(demand, room, replicas):
-                active[id] = room.active
-        return min(active, key=active.__getitem__, default=None)
-
-
 def moves_from(view: StoreView, nodes: Iterable[Node], aside: Collection[str] = ()) -> list[tuple[Volume, NodeId]]:
     """The volumes that have to leave drained nodes since running tasks use them, and where each goes.
 

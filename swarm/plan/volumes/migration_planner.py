@@ -14,7 +14,7 @@ from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
-from swarm.plan.moves.moves import begun, moves_from, next_step
+from swarm.plan.volumes.migration import begun, moves_from, next_step
 
 DRAINED = "*"
 """The key for all drained nodes. No volume has this name."""

@@ -22,10 +22,11 @@ from swarm.model.objects import Home, Node, Volume
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.copies.copies import can_keep, common_copies, rule_of
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.groups import group_of
-from swarm.plan.volumes.homes import node_of, unfinished, wanted_with
+from swarm.plan.volumes.placement import node_of, unfinished, wanted_with
+from swarm.plan.volumes.replication import common_copies, rule_of
+from swarm.plan.volumes.targets import can_keep
 
 LOST_MAX = 5
 """So many earlier losses of a volume are remembered."""

@@ -17,15 +17,11 @@ from attrs import evolve, frozen
 from swarm.model.changes import Group, Update
 from swarm.model.copies import Copy, CopyRound, CopyRule, OnLoss
 from swarm.model.ids import NO_NODE, Instant, NodeId
-from swarm.model.objects import NEVER, Node, Volume
-from swarm.model.states import Availability, NodeState
+from swarm.model.objects import NEVER, Volume
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.moves.moves import can_move
-from swarm.plan.schedule.filters import failures
-from swarm.plan.schedule.need import demand_of
-from swarm.plan.schedule.room import Room
-from swarm.plan.volumes.groups import group_of, services_with
+from swarm.plan.volumes.groups import group_of
+from swarm.plan.volumes.targets import can_keep, choose_replica_target
 
 AWAY_S = 600.0
 """A node with a copy may be away for so long before another one gets all of the data."""
@@ -56,7 +52,7 @@ def next_copy(view: StoreView, group: Sequence[Volume], ticket: str, now: Instan
     patience = {copy.node_id: Instant(copy.at + rule.every_s + AWAY_S) for copy in kept if copy not in usable}
     present = len(usable) + sum(until > now for until in patience.values())
     if present < rule.count:
-        target = _new_target(view, group, {source, *(copy.node_id for copy in kept)})
+        target = choose_replica_target(view, group, {source, *(copy.node_id for copy in kept)})
         if target:
             return Next(_with_round(group, CopyRound(source, target, ticket, began_at=now)))
     if usable:
@@ -102,11 +98,6 @@ def copied(
     return tuple(changes)
 
 
-def can_keep(node: Node | None) -> bool:
-    """Whether the node can get a copy now."""
-    return node is not None and node.status.state is NodeState.READY and can_move(node)
-
-
 def _is_of(round: CopyRound | None, ticket: str, target: NodeId) -> bool:
     return round is not None and (round.ticket, round.target) == (ticket, target)
 
@@ -144,21 +135,6 @@ def common_copies(group: Sequence[Volume]) -> list[Copy]:
     first, *others = group
     moments = [{(copy.node_id, copy.moment) for copy in volume.copies.kept} for volume in others]
     return [copy for copy in first.copies.kept if all((copy.node_id, copy.moment) in each for each in moments)]
-
-
-def _new_target(view: StoreView, group: Sequence[Volume], taken: set[NodeId]) -> NodeId:
-    """The node that could best run the services that use the volumes. None if no other node can keep a copy."""
-    services = {service.id: service for volume in group for service in services_with(view, volume.name)}
-    demands = [(id, demand_of(service.spec, view.networks)) for id, service in services.items()]
-    ranks: dict[NodeId, tuple[int, int]] = {}
-    for order, node in enumerate(view.nodes()):
-        if node.id in taken or not can_keep(node) or node.spec.availability is Availability.DRAIN:
-            continue
-        usage = view.usage(node.id)
-        room = Room(order, node, usage)
-        failed = sum(len(failures(demand, room, usage.active_by_service.get(id, 0))) for id, demand in demands)
-        ranks[node.id] = failed, usage.active_tasks
-    return min(ranks, key=ranks.__getitem__, default=NO_NODE)
 
 
 def _with_round(group: Iterable[Volume], round: CopyRound | None) -> Group:

@@ -12,10 +12,10 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
-from swarm.plan.copies.loss import given_up, only_on, recovered, set_aside, started_from_copy
-from swarm.plan.copies.planner import CopiesPlanner
-from swarm.plan.copies.words import Loss, loss_of, span
-from tests.plan.copies.world import CopyingWorld, copying
+from swarm.plan.volumes.explain import Loss, loss_of, span
+from swarm.plan.volumes.failover import given_up, only_on, recovered, set_aside, started_from_copy
+from swarm.plan.volumes.replication_planner import CopiesPlanner
+from tests.plan.volumes.replication_world import CopyingWorld, copying
 from tests.plan.volumes.world import database
 from tests.plan.world import nothing_to_do
 

@@ -11,11 +11,11 @@ from swarm.model.objects import Volume
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.copies.copies import common_copies, rule_of
-from swarm.plan.copies.loss import lost_home, newest
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.failover import lost_home, newest
 from swarm.plan.volumes.groups import group_of
-from swarm.plan.volumes.homes import node_of
+from swarm.plan.volumes.placement import node_of
+from swarm.plan.volumes.replication import common_copies, rule_of
 
 
 @frozen

@@ -1,1 +1,0 @@
-"""Copies of volumes on other nodes, and what they are for when a node is lost."""

@@ -1,1 +1,0 @@
-"""Moves of local volumes to other nodes: when tasks stop for them, and when they begin by themselves."""
