@@ -11,6 +11,8 @@ from swarm.model.ids import Instant, NodeId
 EVERY_S_MIN = 10.0
 """A copy pauses the service each time."""
 COPIES_MAX = 3
+DEFAULT_MAX_AGE_S = 3600.0
+"""The default limit for the age of a replica in an automatic failover, unless three intervals are longer."""
 
 
 class OnLoss(StrEnum):
@@ -30,6 +32,13 @@ class CopyRule:
     """Number of other nodes with a copy."""
     every_s: float = 300.0
     on_loss: OnLoss = OnLoss.WAIT
+    max_age_s: float | None = None
+    """`OnLoss.COPY` uses no replica that was older than this when the primary node was lost. None for the default."""
+
+    @property
+    def effective_max_age_s(self) -> float:
+        """`max_age_s`, or its default."""
+        return max(DEFAULT_MAX_AGE_S, 3 * self.every_s) if self.max_age_s is None else self.max_age_s
 
 
 @frozen(weakref_slot=False)
@@ -71,6 +80,8 @@ class Recovery:
     began_at: Instant = Instant(0)
     error: str = ""
     """Why it does not go on at present."""
+    successor: str = ""
+    """The token of the generation that begins with the replica. Empty for a failover that an earlier release started."""
 
 
 @frozen(weakref_slot=False)
@@ -83,6 +94,16 @@ class LostData:
     """The volume on that node that has the data once it has come back: `pgdata.lost-2026-12-24`."""
     is_set_aside: bool = False
     error: str = ""
+    token: str = ""
+    """The token of the data's generation; empty if it has no marker."""
+
+
+@frozen(weakref_slot=False)
+class RoundFailure:
+    """A replication round that was given up. The next one waits for the full interval, because each pauses the service."""
+
+    error: str
+    at: Instant
 
 
 @frozen(weakref_slot=False)
@@ -96,6 +117,7 @@ class Copies:
     recovery: Recovery | None = None
     lost: tuple[LostData, ...] = ()
     """The newest last."""
+    failure: RoundFailure | None = None
 
 
 NO_COPIES = Copies()

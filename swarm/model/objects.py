@@ -47,6 +47,7 @@ from swarm.model.states import (
     Role,
     TaskState,
     UpdateState,
+    VolumeReport,
 )
 from swarm.model.union_tags import union_tag
 from swarm.model.volumes import Home as Home
@@ -322,6 +323,7 @@ class Node:
     """The name of the node on which the command was run."""
     fenced_at: Instant = NEVER
     """When an operator last said that it is off. See `plan/nodes/fencing.py`."""
+    volume_report: VolumeReport = VolumeReport.NONE
 
 
 def _check_subnet(network: object, field: object, subnet: str) -> None:

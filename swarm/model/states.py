@@ -137,6 +137,16 @@ class MoveStep(StrEnum):
     """Nothing uses the volume: what has changed since is copied."""
 
 
+class VolumeReport(StrEnum):
+    """Whether the store knows the volume directories of a node."""
+
+    NONE = "none"
+    """The node has never reported: it has no engine, or runs an earlier release."""
+    RECEIVED = "received"
+    AWAITED = "awaited"
+    """The last report is from before the store was restored from a backup."""
+
+
 class MountType(StrEnum):
     """The source of a mount's content."""
 

@@ -92,7 +92,9 @@ REBALANCING = 6
 """Tasks that move by themselves to nodes that came late. Only managers need to know."""
 STUCK_TASKS_STOP = 6
 """Nodes whose drain stops tasks that fit nowhere else."""
-VERSION = AT_MOST_ONE
+VOLUME_GENERATIONS = 7
+"""Markers in volume directories, their generations in the store, and an age limit for failovers."""
+VERSION = VOLUME_GENERATIONS
 """This version; every node reports its own. Everything that is not released yet shares the newest number."""
 
 _USUAL = Isolation()

@@ -1,4 +1,4 @@
-"""The stored object of a volume of the nodes' own engines: where its data are, and where they move."""
+"""The stored object of a local volume: which nodes hold its data, and where it is moving."""
 
 from __future__ import annotations
 
@@ -8,17 +8,23 @@ from swarm.model.copies import NO_COPIES, Copies
 from swarm.model.ids import NEVER, Instant, NodeId, Version
 from swarm.model.states import MoveStep
 from swarm.model.union_tags import union_tag
+from swarm.model.volume_markers import Directory, Generation, Promotion
 
 
 @frozen(weakref_slot=False)
 class Home:
-    """A node that has a volume's data."""
+    """The primary node of a volume."""
 
     node_id: NodeId
+    """Empty if markers prove that the generation exists, but no node has reported its primary."""
     hostname: str = ""
     """For people: the node may have left the cluster."""
     is_given_up: bool = False
     """Whether the node was removed by force, or is off, as an operator says."""
+    generation: Generation | None = None
+    """What the node's marker must say before a task starts. None on nodes that write no markers, and before adoption."""
+    promotion: Promotion | None = None
+    """Set until the node reports a primary of `generation`."""
 
 
 @frozen(weakref_slot=False)
@@ -37,6 +43,51 @@ class Move:
     """It began since the source was drained, and ends if that is over before the tasks have stopped."""
     is_whole: bool = False
     """The target has the last changes, and waits for those of volumes that are used together with this one."""
+    successor: str = ""
+    """The token of the generation that begins when the data arrives. Empty for a move that an earlier release started."""
+    deadline: Instant = NEVER
+    """When the move is aborted so that the service restarts at the source. Set when its tasks are told to stop."""
+
+
+@frozen(weakref_slot=False)
+class MoveFailure:
+    """The last move that was aborted. It is cleared when a move completes."""
+
+    target: NodeId
+    error: str
+    at: Instant
+    count: int = 1
+    """Aborted moves in a row. A drain waits longer after each, because every attempt stops the service."""
+
+
+@frozen(weakref_slot=False)
+class AwaitedNode:
+    """A node that held the volume's primary or a replica when the backup was made, and has not reported since the restore."""
+
+    node_id: NodeId
+    hostname: str
+    is_former_manager: bool = False
+    """The restore has removed the node, so its machine can only return under a new id."""
+
+
+@frozen(weakref_slot=False)
+class Verification:
+    """The store was restored from a backup, so nodes may have newer data than it knows. No task starts meanwhile."""
+
+    awaited: tuple[AwaitedNode, ...] = ()
+
+
+@frozen(weakref_slot=False)
+class Deletion:
+    """A directory that an operator has asked to delete."""
+
+    node_id: NodeId
+    location: str
+    token: str
+    is_forced: bool = False
+    """Delete it even if it was written to after it was superseded."""
+    error: str = ""
+    """Why the node has refused. The deletion is not retried."""
 
 
 @union_tag("Volume")
@@ -44,7 +95,7 @@ class Move:
 class Volume:
     """A named volume of the nodes' own engines, and where its data are. Its store key is its name.
 
-    The planner `volumes` makes it once a task has written there. Tasks that name it go to its homes.
+    It is created before the first task starts with it. Tasks that name it go to its homes.
     """
 
     name: str
@@ -54,6 +105,16 @@ class Volume:
     version: Version = Version(0)
     move: Move | None = None
     copies: Copies = NO_COPIES
+    directories: tuple[Directory, ...] = ()
+    """Every directory of the volume that nodes have reported, sorted by node and location."""
+    verification: Verification | None = None
+    move_failure: MoveFailure | None = None
+    deletions: tuple[Deletion, ...] = ()
+    is_unlisted: bool = False
+    """Only `directories` is known: the volume was removed, or nodes have reported one that the store never had. Commands do not
+    show it. It is listed again when a service uses it, and deleted with its last directory."""
+    removed_id: str = ""
+    """The volume id at the time of `swarm volume rm`, which permits an empty start. Empty for a volume that was not removed."""
 
     @property
     def id(self) -> str:

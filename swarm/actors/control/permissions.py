@@ -227,6 +227,7 @@ RULES: dict[type, Rule] = {
     networks.InspectNetwork: _READ,
     volumes.ListVolumes: _READ,
     volumes.InspectVolume: _READ,
+    volumes.ListVolumeDirectories: _READ,
     roots.GetRoot: _READ,
     secrets.ListFiles: _READ,
     secrets.InspectFile: Rule(Access.VIEWER, _seen_secret),

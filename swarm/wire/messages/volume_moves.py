@@ -1,13 +1,18 @@
-"""Between the leader and the nodes that give and take a volume's data."""
+"""Messages between the leader and the nodes that hold volume data. `docs/design/volumes.md` describes the protocol.
+
+A node of an earlier release ignores the fields and the lists of orders that it does not know.
+"""
 
 from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.ids import NodeId
+from swarm.model.ids import NodeId, ServiceId, TaskId
+from swarm.model.specs import Labels
 from swarm.model.states import MoveStep
+from swarm.model.volume_markers import Directory, Generation, Promotion
 from swarm.runtime.message import Request, Subscribe
-from swarm.wire.registry import NODES, At, wire_message
+from swarm.wire.registry import MANAGERS, NODES, At, wire_message
 
 
 @frozen
@@ -19,6 +24,12 @@ class VolumeTask:
     step: MoveStep
     source: str = ""
     """host:port of the node that gives the data. Empty for that node itself."""
+    generation: Generation | None = None
+    """The generation that the source must have as its primary. None if the source has no marker."""
+    successor: str = ""
+    """For the target's INCOMING marker. Empty if the leader keeps no generations; the target then writes no marker."""
+    services: tuple[ServiceId, ...] | None = None
+    """The services whose tasks the move stops. The source refuses while any other container uses the volume. None: no check."""
 
 
 @frozen
@@ -39,6 +50,8 @@ class CopyTask:
     """The moment of the copy that the target has."""
     source: str = ""
     """host:port of the node that gives the data. Empty for that node itself."""
+    generations: tuple[Generation | None, ...] = ()
+    """As `VolumeTask.generation`, for each of `volumes`. Empty if the leader keeps no generations."""
 
 
 @frozen
@@ -49,6 +62,8 @@ class UseCopyTask:
     moment: str
     date: str
     """For the names of what is in the way: `2026-12-24`."""
+    successors: tuple[str, ...] = ()
+    """As `VolumeTask.successor`, for each of `volumes`. Empty if the leader keeps no generations."""
 
 
 @frozen
@@ -57,6 +72,39 @@ class SetAsideTask:
 
     volume: str
     name: str
+    token: str = ""
+    """The data is set aside only if its generation has this token. If it is empty, only unmarked data is."""
+
+
+@frozen
+class SupersedeTask:
+    """The source of a move must mark its primary SUPERSEDED, provided that its generation has `token`."""
+
+    volume: str
+    token: str
+    successor: str
+
+
+@frozen
+class PromoteTask:
+    """The node must make a directory the primary of `generation`."""
+
+    volume: str
+    generation: Generation
+    promotion: Promotion
+    labels: Labels = field(factory=dict, hash=False)
+    """For the engine's volume, if it has to be created."""
+
+
+@frozen
+class DeleteTask:
+    """The node must delete a directory, provided that its generation has `token` and no container uses it."""
+
+    volume: str
+    location: str
+    token: str
+    is_forced: bool = False
+    """Whether to delete data that is a primary, or was written to after its marker."""
 
 
 @frozen
@@ -68,6 +116,13 @@ class VolumeTasks:
     uses: tuple[UseCopyTask, ...] = ()
     asides: tuple[SetAsideTask, ...] = ()
     arrivals: tuple[ArrivalTask, ...] = ()
+    supersessions: tuple[SupersedeTask, ...] = ()
+    promotions: tuple[PromoteTask, ...] = ()
+    deletions: tuple[DeleteTask, ...] = ()
+    measured: tuple[str, ...] = ()
+    """Volumes in conflict. The node's next report includes the size and last write of their mounted paths."""
+    wants_report: bool = False
+    """Whether the leader accepts `ReportDirectories`. False from an earlier release, and while any manager runs one."""
 
 
 @wire_message("volumes.follow", to="volume-moves", at=At.LEADER, roles=NODES)
@@ -98,6 +153,8 @@ class ReportCopyKept(Request[None]):
     paused_s: float = 0.0
     """Seconds for which the service was paused."""
     error: str = ""
+    is_given_up: bool = False
+    """Whether the round failed after a long pause. The node does not retry it, and the next one starts when it is due."""
 
 
 @wire_message("volumes.recovered", to="volume-moves", at=At.LEADER, roles=NODES)
@@ -119,3 +176,53 @@ class ReportSetAside(Request[None]):
     volume: str
     name: str
     error: str = ""
+
+
+@wire_message("volumes.directories", to="volume-moves", at=At.LEADER, roles=NODES)
+@frozen
+class ReportDirectories(Request[None]):
+    """Replace what the store knows about the calling node's volume directories.
+
+    A node sends it to each new leader, after each order that changes a directory, and when a periodic scan finds a change.
+    """
+
+    directories: tuple[Directory, ...]
+
+
+@wire_message("volumes.order_failed", to="volume-moves", at=At.LEADER, roles=NODES)
+@frozen
+class ReportOrderFailed(Request[None]):
+    """The calling node could not carry out one of these orders. Their success shows in `ReportDirectories`."""
+
+    error: str
+    supersession: SupersedeTask | None = None
+    promotion: PromoteTask | None = None
+    deletion: DeleteTask | None = None
+
+
+@frozen
+class Admission:
+    """The answer to `AdmitTask`. The task may proceed if both fields are empty."""
+
+    wait_reason: str = ""
+    promotions: tuple[PromoteTask, ...] = ()
+    """Orders that the node must carry out before it asks again."""
+
+
+@wire_message("volumes.admit", to="volume-moves", at=At.LEADER, roles=NODES)
+@frozen
+class AdmitTask(Request[Admission]):
+    """Ask whether a task of the calling node may start on the directories that the node has now."""
+
+    task_id: TaskId
+    volumes: tuple[str, ...]
+    """The names that the node has scanned: `model.mounts.volume_names` of the task."""
+    directories: tuple[Directory, ...]
+
+
+@wire_message("volumes.measure", to="carrier", at=At.NODE, roles=MANAGERS)
+@frozen
+class MeasureDirectories(Request[tuple[Directory, ...]]):
+    """Ask a node for its directories of one volume, each with its size and last write."""
+
+    volume: str
