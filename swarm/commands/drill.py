@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 
 import typer
+from attrs import evolve
 
 from swarm.commands import output, what_if
 from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, fail, is_unreachable, stop, typed_duration_s, usage
@@ -33,7 +34,9 @@ BACK_S = 150.0
 """How long after the standstill the report is waited for."""
 
 
-def run(context: Context, kind: str, who: str, lasts: str | None, is_sure: bool) -> None:
+def run(
+    context: Context, kind: str, who: str, lasts: str | None, is_sure: bool, accepts_data_loss: bool = False
+) -> None:
     """Say what would happen, ask, do it, and print what was measured."""
     views = context.ask(ListNodes())
     names = names_of([view.node for view in views])
@@ -43,7 +46,8 @@ def run(context: Context, kind: str, who: str, lasts: str | None, is_sure: bool)
     foreseen = context.ask(request, timeout_s=what_if.FORESEEN_S)
     last = max((task.after_s for task in foreseen.tasks if task.to), default=0.0)
     seconds = max(STILL_S_MIN, math.ceil(last + STARTS_S)) if lasts is None else typed_duration_s("--for", lasts)
-    context.ask(StartDrill(target.id, seconds, is_tried=True))
+    start = StartDrill(target.id, seconds, accepts_data_loss=accepts_data_loss)
+    context.ask(evolve(start, is_tried=True), timeout_s=what_if.FORESEEN_S)
     if context.json and not is_sure:
         usage("with --format json there is no question: add --yes")
     if not is_sure:
@@ -51,9 +55,11 @@ def run(context: Context, kind: str, who: str, lasts: str | None, is_sure: bool)
         what_if.tell(foreseen, request)
         if not typer.confirm("Do it?", err=True):
             stop("nothing was done", ExitCode.FAILED)
+    else:
+        output.warn(foreseen.describe_data_loss())
     ports = [port for port in _ports(context, views, target) if _is_there(port)]
     with asking(ports):
-        report = _followed(context, context.ask(StartDrill(target.id, seconds)), seconds, name)
+        report = _followed(context, context.ask(start, timeout_s=what_if.FORESEEN_S), seconds, name)
     found = {"report": report, "ports": [_facts(port) for port in ports]}
     context.show(found, [name], lambda: output.print_lines(_lines(report, ports)))
 

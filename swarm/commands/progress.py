@@ -293,25 +293,31 @@ def _service_line(name: str, progress: ServiceProgress, removal: bool) -> str:
 
 
 def wait_for_drain(context: Context, node: Node, wait: Wait) -> None:
-    """Wait until no task runs on the node."""
+    """Wait until the node has no tasks and no migrating volumes, then warn of the data that stays on it."""
     name = node.description.hostname or node.id
     display = Display(wait.quiet)
     last: DrainProgress | None = None
     try:
         for last in items(context, WatchDrain(node.id), wait, display):
             blocked = "".join(f", {text}" for text in last.blocked[:2])
-            what = "drained" if last.converged else f"{output.tasks(last.remaining)} still here"
+            what = "drained" if last.converged else f"{_count_remaining(last)} still here"
             display.show(f"{name}: {what}{blocked}")
             if last.converged:
                 break
     except TimeoutError:
         display.end()
-        remaining = output.tasks(last.remaining) if last is not None else "all tasks"
+        remaining = _count_remaining(last) if last is not None else "all tasks"
         stop(f"{name} not drained after {wait.timeout_s:g} s: {remaining} still there", ExitCode.NOT_CONVERGED)
     except KeyboardInterrupt:
         display.end()
         interrupted(f"the drain of {name} continues", f"swarm node inspect {name} shows what still runs there")
     display.end()
+    if last is not None:
+        output.warn(last.left_behind)
+
+
+def _count_remaining(progress: DrainProgress) -> str:
+    return output.tasks(progress.remaining) if progress.remaining else output.counted(progress.migrating, "volume")
 
 
 def interrupted(what_goes_on: str, how_to_follow: str) -> NoReturn:

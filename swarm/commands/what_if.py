@@ -45,6 +45,10 @@ def _summary(found: Foresight, request: Foresee) -> Iterator[str]:
             yield f"{left}: the cluster goes on."
         else:
             yield f"{left}: the cluster goes on, and must not lose another one."
+    yield from (f"{text}." for text in found.describe_data_loss())
+    for move in found.moves:
+        where = f"moves from {move.origin} to {move.to}" if move.to else f"stays behind on {move.origin}"
+        yield f"volume {move.volume} {where}."
     for outage in found.outages:
         if outage.seconds is None:
             yield f"{outage.service} has no running task until somebody helps."
@@ -55,10 +59,14 @@ def _summary(found: Foresight, request: Foresee) -> Iterator[str]:
     parts = [
         _tasks(placed, "starts" if request.added else "moves", "start" if request.added else "move"),
         _tasks(waiting, "is not replaced", "are not replaced"),
+        _tasks(found.finishing, "runs to completion first", "run to completion first"),
         _tasks(found.ending, "ends with the node", "end with the node"),
         _tasks(found.staying, "waits for the machine to come back", "wait for the machine to come back"),
     ]
-    yield "; ".join(filter(None, parts)) + "." if any(parts) else "Nothing would change."
+    if any(parts):
+        yield "; ".join(filter(None, parts)) + "."
+    elif not (found.moves or found.failovers):
+        yield "Nothing would change."
 
 
 def _tasks(count: int, does: str, do: str) -> str:

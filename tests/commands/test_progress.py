@@ -252,6 +252,17 @@ def test_ctrl_c_is_no_error_and_says_how_to_go_on_watching(capsys: pytest.Captur
     ]
 
 
+def test_drain_waits_for_volumes_and_warns_of_data_that_stays(capsys: pytest.CaptureFixture[str]) -> None:
+    moving = DrainProgress(NODE.id, 0, False, ("volume a is moving to n2",), migrating=1)
+    done = DrainProgress(NODE.id, 0, True, left_behind=("volume b stays on n1: no service uses it",))
+    wait_for_drain(cast("Context", Daemon([moving, done])), NODE, Wait())
+    assert capsys.readouterr().err.splitlines() == [
+        "n1: 1 volume still here, volume a is moving to n2",
+        "n1: drained",
+        "warning: volume b stays on n1: no service uses it",
+    ]
+
+
 def test_who_waits_for_a_hopeless_service_gets_a_verdict(capsys: pytest.CaptureFixture[str]) -> None:
     line = TaskLogLine(TaskId("t"), NodeId("b"), Stream.STDERR, Instant(1.0), b"no disk")
     assert service_exit([waits(), HOPELESS], [LogItem(line, "web.1", "b")]) == ExitCode.FAILED

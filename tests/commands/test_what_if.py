@@ -9,10 +9,11 @@ from attrs import field, frozen
 
 from swarm.commands import what_if
 from swarm.commands.context import Context
-from swarm.plan.progress.foreseen import ForeseenTask, Foresight, Outage
+from swarm.plan.progress.foreseen import ForeseenFailover, ForeseenMove, ForeseenTask, Foresight, Outage
 from swarm.wire.messages.foresight import Foresee
 
 MOVED = ForeseenTask("web.2", "w3", "w1", 6.0, "best of 2 suitable nodes")
+EMPTY = ForeseenTask("cache.1", "w3", "w2", left_behind=("image volume at /data",))
 STUCK = ForeseenTask("db.1", "w3", "", text="no suitable node")
 
 
@@ -45,6 +46,16 @@ class Daemon(Context):
             "web has no running task for about 12 s.",
             "Nothing would change.",
         ]),
+        (Foresight((EMPTY,), failovers=(ForeseenFailover("data", "w3", "w1", 212.4),)), Foresee(lost=("w3",)), [
+            "volume data is restored from its copy on w1, which is 212 s old: later writes on w3 are lost.",
+            "cache.1 starts on w2 without its data on w3: image volume at /data.",
+            "1 task moves.",
+        ]),
+        (Foresight(moves=(ForeseenMove("a", "w3", "w1"), ForeseenMove("b", "w3", ""))), Foresee(drained=("w3",)), [
+            "volume a moves from w3 to w1.",
+            "volume b stays behind on w3.",
+        ]),
+        (Foresight(finishing=1), Foresee(drained=("w3",)), ["1 task runs to completion first."]),
         (Foresight((MOVED, MOVED)), Foresee(added=1), ["2 tasks start."]),
     ],
 )  # fmt: skip

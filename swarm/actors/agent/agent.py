@@ -58,7 +58,8 @@ from swarm.runtime import (
     Turn,
     on,
 )
-from swarm.wire.messages.dispatcher import Assignments, LeaveNode, NodeHeartbeat, SessionChanged
+from swarm.wire.messages.dispatcher import Assignments, GetLeaveWarnings, LeaveNode, NodeHeartbeat, SessionChanged
+from swarm.wire.messages.node import CheckLeave
 
 log = logging.getLogger("swarm.agent")
 
@@ -376,6 +377,16 @@ class Agent(EnteredAgent):
             await self._volumes.leave()
         for later in leaving:
             later.answer(None)
+
+    @on(CheckLeave)
+    def check_leave(self, request: CheckLeave, turn: Turn[tuple[str, ...]]) -> None:
+        """Ask the dispatcher, since only the managers know about idle volumes and their replicas."""
+        session = self._session
+        if session is None:
+            raise SwarmError(ErrorCode.UNAVAILABLE, f"no manager can be asked now: {self._waiting}")
+        self.answer_in_job(
+            turn, partial(session.dispatcher.ask, GetLeaveWarnings(session.session_id), timeout_s=ASK_TIMEOUT_S)
+        )
 
     @on(LeaveSession)
     def leave_session(self, request: LeaveSession, turn: Turn[None]) -> None:

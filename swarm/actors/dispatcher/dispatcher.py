@@ -38,6 +38,7 @@ from swarm.plan.nodes.assignments import NodeShare
 from swarm.plan.nodes.departure import is_gone
 from swarm.plan.nodes.leases import LEASE_S
 from swarm.plan.usage import Usages
+from swarm.plan.volumes.left_behind import leave_warnings
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import Actor, on
@@ -54,6 +55,7 @@ from swarm.wire.messages.dispatcher import (
     FileContent,
     FindGoneNodes,
     GetFile,
+    GetLeaveWarnings,
     GoneNodes,
     LeaveNode,
     NodeHeartbeat,
@@ -236,6 +238,11 @@ class Dispatcher(Actor):
             return GoneNodes(())
         asked = request.nodes[:FOREIGN_NODES_MAX]
         return GoneNodes(tuple(one.node_id for one in asked if is_gone(view, cluster, one.node_id, one.cluster_id)))
+
+    @on(GetLeaveWarnings)
+    def get_leave_warnings(self, request: GetLeaveWarnings, turn: Turn[tuple[str, ...]]) -> tuple[str, ...]:
+        """Describe the data that only the calling node has."""
+        return leave_warnings(self._view, self._sessions.named(turn.caller, request.session_id).node_id)
 
     @on(LeaveNode)
     def leave(self, request: LeaveNode, turn: Turn[None]) -> None:

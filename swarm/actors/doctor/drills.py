@@ -7,17 +7,22 @@ reports in its memory. The machine goes on by itself, also if no manager is left
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 import trio
 
 from swarm.actors.agent.entering import ListTasksHere
 from swarm.actors.context import ManagerContext, NodeContext
+from swarm.actors.control.slices import in_slices
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import PeerRole
+from swarm.model.ids import NodeId, Version
+from swarm.model.objects import StoreObject
 from swarm.model.states import NodeState
 from swarm.plan.drills import Course, DrillReport, obstacles, why_no_quorum
+from swarm.plan.progress.foresight import Happening, foresee
+from swarm.plan.wording import listed
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
@@ -87,6 +92,8 @@ class Drills(Actor):
         if missing := obstacles(view):
             text = f"no drill while something is missing already: {'; '.join(missing)}"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "swarm doctor says what helps"})
+        if not request.accepts_data_loss:
+            await self._refuse_data_loss(manager, view.dump(), view.version, node.id)
         if self._stands.locked():
             raise SwarmError(ErrorCode.PRECONDITION, "another drill is under way")
         if request.is_tried:
@@ -97,6 +104,19 @@ class Drills(Actor):
             id, course = self._node.entropy.new(), Course.of(view, request.node_id, trio.current_time())
         self.job(self._follow, manager, id, course, request.seconds)
         return id
+
+    async def _refuse_data_loss(
+        self, manager: ManagerContext, objects: Iterable[StoreObject], version: Version, node_id: NodeId
+    ) -> None:
+        """Raise PRECONDITION if losing the node would restart a service on older or empty data.
+
+        The drill's length is ignored: the node may take longer to reconnect, and a failover is not undone when it does.
+        """
+        happening = Happening(lost=frozenset({node_id}))
+        forecast = await in_slices(foresee(objects, version, happening, manager.clock.now(), manager.entropy))
+        if losses := forecast.describe_data_loss():
+            hint = "drill another node, or add --accept-data-loss"
+            raise SwarmError(ErrorCode.PRECONDITION, f"the drill would lose data: {listed(losses)}", {"hint": hint})
 
     async def _have_stand_still(self, manager: ManagerContext, request: StandStill) -> None:
         """Directly, or through the manager that the node is linked to."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from attrs import frozen
 
@@ -34,47 +33,14 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Cluster, JoinTokens, ManagerLock, ManagerStatus, Node
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
-from swarm.plan.base import Planner
-from swarm.plan.drivers.planner import DriversPlanner
-from swarm.plan.nodes.numbers import NumbersPlanner
-from swarm.plan.nodes.root import RootPlanner
-from swarm.plan.nodes.runtimes import RuntimesPlanner
-from swarm.plan.order.planner import OrderPlanner
-from swarm.plan.reap import Reaper
-from swarm.plan.runs.planner import RunsPlanner
-from swarm.plan.schedule.enforce import ConstraintEnforcer
-from swarm.plan.schedule.parted import PartedPlanner
-from swarm.plan.schedule.planner import Scheduler
-from swarm.plan.services.global_services import GlobalPlanner
-from swarm.plan.services.jobs import JobsPlanner
-from swarm.plan.services.replicated import ReplicatedPlanner
-from swarm.plan.volumes.migration_planner import MovesPlanner
-from swarm.plan.volumes.planner import VolumesPlanner
-from swarm.plan.volumes.replication_planner import CopiesPlanner
+from swarm.plan import planners
 from swarm.runtime.actor import Actor
 from swarm.runtime.scope import Scope
 
 ASK_TIMEOUT_S = 20.0
 
-PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
-    Scheduler,
-    ReplicatedPlanner,
-    GlobalPlanner,
-    JobsPlanner,
-    ConstraintEnforcer,
-    Reaper,
-    NumbersPlanner,
-    RuntimesPlanner,
-    RootPlanner,
-    OrderPlanner,
-    RunsPlanner,
-    VolumesPlanner,
-    DriversPlanner,
-    MovesPlanner,
-    CopiesPlanner,
-    PartedPlanner,
-)
-"""Each runs in a `ControlLoop` of its own, which has the planner's name."""
+PLANNERS = planners.PLANNERS
+"""Each runs in a `ControlLoop` of its own, which has the planner's name. Tests may replace this name to add a planner."""
 
 
 @frozen

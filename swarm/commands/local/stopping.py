@@ -7,8 +7,11 @@ this machine.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from pathlib import Path
+
+import typer
 
 from swarm.commands import output
 from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, fail, failing_if_refused, stop
@@ -16,9 +19,11 @@ from swarm.ports.clock import monotonic_seconds, pause
 from swarm.ports.storage.files import is_in_use
 from swarm.runtime.errors import SwarmError
 from swarm.wire.client import LocalClient, NoDaemon
-from swarm.wire.messages.node import GetNodeStatus, LeaveCluster, StopNode
+from swarm.wire.messages.node import CheckLeave, GetNodeStatus, LeaveCluster, StopNode
 
 STOP_TIMEOUT_S = 60.0
+CHECK_TIMEOUT_S = 3.0
+"""Seconds to wait for the warnings before leaving. It is short because a node may leave while its managers are down."""
 MANAGER_SPARE_S = 60.0
 """Seconds that systemd is asked for beyond the longest grace period: a killed process may take a while to end."""
 
@@ -44,6 +49,7 @@ def leave(context: Context, force: bool) -> None:
     when a daemon on standby could join another cluster."""
     with failing_if_refused():
         pid = _daemon_of(context)
+        _confirm_leave(context, force)
         for step in context.stream(LeaveCluster(force=force)):
             if step.done:
                 _wait_for_end(context.socket, pid, lambda: _is_on_standby(context))
@@ -51,6 +57,19 @@ def leave(context: Context, force: bool) -> None:
             if step.done:
                 return
     stop("the daemon ended before it had left the cluster")
+
+
+def _confirm_leave(context: Context, force: bool) -> None:
+    """Warn of data that only this node has. On a terminal, ask before leaving; scripts are never blocked."""
+    try:
+        warnings = context.ask_quietly(CheckLeave(), CHECK_TIMEOUT_S)
+    except SwarmError:
+        return  # the daemon or the managers are older, or unreachable; `LeaveCluster` decides whether that matters
+    output.warn(warnings)
+    if warnings and not force and sys.stdin.isatty() and sys.stderr.isatty():
+        output.note("hint: swarm node drain, run on a manager, moves named volumes to other nodes first")
+        if not typer.confirm("Leave anyway?", err=True):
+            stop("this node stays in the cluster", ExitCode.FAILED)
 
 
 def _daemon_of(context: Context) -> int:

@@ -137,7 +137,7 @@ def status(socket: Socket = None, state_dir: StateDir = None, format: Format = "
 @app.command()
 def leave(
     force: Annotated[
-        bool, typer.Option("--force", help="Leave even as the last manager, or without reaching one")
+        bool, typer.Option("--force", help="Leave without asking, even as the last manager or without reaching one")
     ] = False,
     socket: Socket = None,
     state_dir: StateDir = None,

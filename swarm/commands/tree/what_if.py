@@ -93,12 +93,15 @@ def drill(
         typer.Option("--for", metavar="TIME", help="How long (default: until its tasks run elsewhere, 30s at least)"),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+    accept_data_loss: Annotated[
+        bool, typer.Option("--accept-data-loss", help="Run even if a service would restart on older or empty data")
+    ] = False,
 ) -> None:
     """Lose a machine for real, for a moment, and measure what that costs.
 
     It stands still with all its tasks, and resumes automatically. The command shows first what would happen, and refuses if
-    something is missing already.
+    something is missing already or data would be lost.
     """
     from swarm.commands import drill as drills
 
-    drills.run(context, kind, node, lasts, yes)
+    drills.run(context, kind, node, lasts, yes, accept_data_loss)

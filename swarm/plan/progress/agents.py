@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from swarm.model.changes import Advance, Update
+from swarm.model.changes import Advance, Group, Update
 from swarm.model.events import Event
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task, TaskStatus, Volume
@@ -12,6 +12,7 @@ from swarm.model.states import MoveStep, NodeState, TaskState
 from swarm.plan.nodes.assignments import as_sent
 from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.slices import Slices
+from swarm.plan.volumes.failover import recovered
 from swarm.plan.volumes.migration import copied
 
 SLICE = 500
@@ -35,9 +36,10 @@ class Agents:
         rehearsal, due = self._rehearsal, [*self._due]
         self._due.clear()
         copies = [(Update(volume),) for volume in self._copied()]
-        if copies:
-            rehearsal.commit(copies)
-        has_moved = bool(copies)
+        reports = [*copies, *self._promote_replicas()]
+        if reports:
+            rehearsal.commit(reports)
+        has_moved = bool(reports)
         for start in range(0, len(due), SLICE):
             moves = [(move,) for id in due[start : start + SLICE] if (move := self._move(id)) is not None]
             if moves:
@@ -54,6 +56,16 @@ class Agents:
                 nodes = [store.node(id) for id in (move.source, move.target)]
                 if all(node is not None and node.status.state is NodeState.READY for node in nodes):
                     yield copied(store, volume, move.ticket, move.step)
+
+    def _promote_replicas(self) -> list[Group]:
+        """Return the transactions that complete every failover whose target is ready."""
+        store, now = self._rehearsal.store, self._rehearsal.now
+        recoveries = [volume.copies.recovery for volume in store.volumes.all() if volume.copies.recovery is not None]
+        return [
+            recovered(store, moment, node_id, now)
+            for moment, node_id in sorted({(each.moment, each.node_id) for each in recoveries})
+            if (node := store.node(node_id)) is not None and node.status.state is NodeState.READY
+        ]
 
     def _move(self, id: TaskId) -> Advance | None:
         store, now = self._rehearsal.store, self._rehearsal.now

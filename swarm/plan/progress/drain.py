@@ -1,15 +1,18 @@
-"""How far a node's drain is, and which tasks still wait. Pure, from one view."""
+"""Reports the progress of a drain: the tasks and volumes that it waits for, and the data that stays behind. Pure."""
 
 from __future__ import annotations
 
 from collections import Counter
 
 from swarm.model.ids import NodeId
-from swarm.model.objects import Task
+from swarm.model.objects import Node, Task
 from swarm.model.reasons import ReasonCode
 from swarm.model.states import NodeState, TaskState
+from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.reports import DrainProgress
+from swarm.plan.volumes.left_behind import drain_warnings
+from swarm.plan.volumes.migration import moves_from
 
 BLOCKED_MAX = 5
 """Most distinct reasons that are reported; more would not fit on a screen."""
@@ -18,7 +21,7 @@ _STOPS_LATER = "the node is down, and stops its old tasks when it comes back"
 
 
 def drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
-    """The tasks that the node still holds, and why. They stop only once their replacements run.
+    """Return what the node still holds, and why. A drain has converged when no task and no migrating volume is left.
 
     A node that is down cannot confirm an end. What it is to stop no longer counts, as it runs elsewhere already.
     """
@@ -28,7 +31,9 @@ def drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
     if state is NodeState.DOWN:
         left = [task for task in held if task.is_live]
         if held and not left:
-            return DrainProgress(node_id, 0, converged=True, blocked=(_STOPS_LATER,))
+            return DrainProgress(
+                node_id, 0, converged=True, blocked=(_STOPS_LATER,), left_behind=drain_warnings(view, node_id)
+            )
         held = left
     waits = Counter(
         _unplaced(view, task) or task.reason.text
@@ -36,9 +41,28 @@ def drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
         if task.reason is not None and task.reason.code is ReasonCode.WAITING
     )
     texts = [f"{count} {text}" if _UNPLACED in text else text for text, count in waits.items()]
-    if held and state in (NodeState.DISCONNECTED, NodeState.UNKNOWN):
+    migrations = [] if node is None or state is NodeState.DOWN else _describe_migrations(view, node, is_idle=not held)
+    texts += migrations
+    if not held and not migrations:
+        return DrainProgress(node_id, 0, converged=True, left_behind=drain_warnings(view, node_id))
+    if state in (NodeState.DISCONNECTED, NodeState.UNKNOWN):
         texts.insert(0, "the node does not answer")
-    return DrainProgress(node_id, len(held), not held, tuple(texts)[:BLOCKED_MAX])
+    return DrainProgress(node_id, len(held), False, tuple(texts)[:BLOCKED_MAX], len(migrations))
+
+
+def _describe_migrations(view: StoreView, node: Node, *, is_idle: bool) -> list[str]:
+    """Return a line for each volume that is migrating from the node. `is_idle` says that the node has no tasks."""
+    moves = [(volume.name, volume.move) for volume in view.volumes.all() if volume.move is not None]
+    found = [
+        f"volume {name} is moving to {node_name(view, move.target)}" + (f" ({move.error})" if move.error else "")
+        for name, move in moves
+        if move.source == node.id
+    ]
+    if is_idle and not found:
+        # The client starts to watch before the planner has reacted to the drain. Without this, a node that has only idle
+        # volumes would count as drained in that window.
+        return [f"volume {volume.name} is about to move" for volume, _ in moves_from(view, [node])]
+    return found
 
 
 def _unplaced(view: StoreView, task: Task) -> str:

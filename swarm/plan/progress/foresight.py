@@ -1,4 +1,4 @@
-"""Foresees what becomes of tasks when machines are lost, drained or added. The real planners say it, on a copy of the real state.
+"""Predicts the effect of losing, draining or adding nodes, by running all of the leader's planners on a copy of the state.
 
 Time jumps from one decision to the next, and nodes do at once what they are told (`agents.py`). Only the tasks of those machines
 are reported, not what goes on anyway. A lost machine falls silent now; the managers find that out as they always do, after
@@ -7,13 +7,14 @@ three heartbeats, or later if the leader is lost too. Without a quorum they deci
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from attrs import evolve, frozen
 
 from swarm.model.changes import Advance, Change, Create, Update
-from swarm.model.ids import Ids, Instant, NodeId, NodeNumber, ServiceId, Version
-from swarm.model.objects import Cluster, Node, NodeStatus, StoreObject, Task, TaskStatus
+from swarm.model.copies import OnLoss
+from swarm.model.ids import Ids, Instant, NodeId, NodeNumber, ServiceId, TaskId, Version
+from swarm.model.objects import Cluster, Node, NodeStatus, StoreObject, Task, TaskStatus, Volume
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import Availability, NodeState, Role, TaskState
 from swarm.model.store.node_names import node_name, task_name
@@ -28,12 +29,13 @@ from swarm.plan.nodes.liveness import (
 )
 from swarm.plan.nodes.patience import patience_s
 from swarm.plan.order.planner import OrderPlanner
+from swarm.plan.planners import PLANNERS
 from swarm.plan.progress.agents import Agents
-from swarm.plan.progress.foreseen import ForeseenTask, Foresight, Outage
-from swarm.plan.progress.preview import PLANNERS, copied
+from swarm.plan.progress.foreseen import ForeseenFailover, ForeseenMove, ForeseenTask, Foresight, Outage
+from swarm.plan.progress.preview import copied
 from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.slices import Slices
-from swarm.plan.volumes.migration_planner import MovesPlanner
+from swarm.plan.volumes.local_state import untracked_state
 
 ROUNDS_MAX = 2_000
 """Decisions followed by what the nodes do. A drain of a full node needs some ten."""
@@ -73,10 +75,15 @@ def foresee(
         ]
         return evolve(found, tasks=_sorted(lost), outages=tuple(_outages(store, running, happening, now)))
     order = OrderPlanner(is_new_leader=happening.loses_leader)
-    planners = [order if planner is OrderPlanner else planner() for planner in (*PLANNERS, MovesPlanner)]
+    planners = [order if planner is OrderPlanner else planner() for planner in PLANNERS]
     rehearsal = Rehearsal(store, planners, now, ids)
+    # Read this first: the reaper may delete the revisions of stopped tasks.
+    left_behind = {task.id: tuple(map(str, untracked_state(store, task) if task.is_up else ())) for task in before}
+    volumes = sorted(store.volumes.all(), key=lambda volume: volume.name)
     yield from _play(rehearsal, happening, before)
-    tasks, ending, staying = yield from _fates(store, before, now)
+    finishing = {task.id for task in before if _is_finishing(store, task, happening)}
+    before = [task for task in before if task.id not in finishing]
+    tasks, ending, staying = yield from _fates(store, before, left_behind, now)
     tasks += [_fate(store, task, now) for task in waiting if (store.task(task.id) or task).node_id]
     tasks += _newcomers(store, happening.added, {task.id for task in waiting}, now)
     return evolve(
@@ -84,6 +91,9 @@ def foresee(
         tasks=_sorted(tasks),
         ending=ending,
         staying=staying,
+        finishing=len(finishing),
+        failovers=tuple(_failovers(store, volumes, happening, now)),
+        moves=tuple(_moves(store, volumes, happening)),
         outages=tuple(_outages(store, running, happening, now)),
     )
 
@@ -121,15 +131,19 @@ def _play(rehearsal: Rehearsal, happening: Happening, before: Sequence[Task]) ->
     specs = {(it.service_id, it.revision): store.spec_of(it) for it in before if it.node_id in happening.lost}
     leases, leases_end = Leases(began), sorted(_leases_end(specs.values(), cluster, began, silent_s))
     agents = Agents(rehearsal, store.tasks())
+    yield from rehearsal.settling()  # the planners' first pass over the whole state
     if first := tuple(_first(store, happening)):
         rehearsal.commit([first])
+        # A leader's planners all react to this one commit concurrently. The target of a volume is therefore chosen before
+        # the scheduler has placed the replacements of other tasks, and choosing it afterwards could name another node.
+        yield from rehearsal.plan_concurrently()
     for _ in range(ROUNDS_MAX):
         if noticed and noticed[0][0] <= rehearsal.now:
             rehearsal.commit([tuple(_with_state(store, happening.lost, noticed.pop(0)[1], rehearsal.now))])
         yield from rehearsal.settling()
         if (yield from agents.obey()):
             continue
-        if not noticed and all(_is_settled(store, task) for task in before):
+        if not noticed and all(_is_settled(store, task) for task in before) and not _may_fail_over(store, happening):
             return
         coming = (rehearsal.next_wake(), *(Instant(at) for at, _ in noticed), *leases_end)
         instants = [instant for instant in coming if instant is not None]
@@ -188,11 +202,25 @@ def _is_settled(store: Store, task: Task) -> bool:
     )
 
 
+def _may_fail_over(store: Store, happening: Happening) -> bool:
+    """Return whether a lost node is still the primary of a volume that fails over as soon as a task needs it."""
+    return any(
+        volume.copies.rule.on_loss is OnLoss.COPY and not happening.lost.isdisjoint(volume.nodes)
+        for volume in store.volumes.all()
+    )
+
+
 # --- the answer ----------------------------------------------------------------------------------------------------
 def _held(store: Store, id: NodeId) -> Iterator[Task]:
     for task in store.tasks_of_node(id):
         if task.is_live and task.status.state <= TaskState.RUNNING:
             yield task
+
+
+def _is_finishing(store: Store, task: Task, happening: Happening) -> bool:
+    """Return whether the task belongs to a job, and a drain has left it running."""
+    after = store.task(task.id)
+    return task.job_iteration is not None and task.node_id not in happening.lost and after is not None and after.is_live
 
 
 def _successors(store: Store, task: Task) -> list[Task]:
@@ -204,14 +232,17 @@ def _successors(store: Store, task: Task) -> list[Task]:
     return [other for other in slots.get(task.slot, ()) if other.is_live and other.id != task.id]
 
 
-def _fates(store: Store, before: Sequence[Task], now: Instant) -> Slices[tuple[list[ForeseenTask], int, int]]:
+def _fates(
+    store: Store, before: Sequence[Task], left_behind: Mapping[TaskId, tuple[str, ...]], now: Instant
+) -> Slices[tuple[list[ForeseenTask], int, int]]:
     tasks: list[ForeseenTask] = []
     ending = staying = 0
     for number, task in enumerate(before, 1):
         after = store.task(task.id)
         successors = _successors(store, task)
         if successors:
-            tasks.append(_fate(store, successors[-1], now, node_name(store, task.node_id)))
+            fate = _fate(store, successors[-1], now, node_name(store, task.node_id))
+            tasks.append(evolve(fate, left_behind=left_behind[task.id]) if fate.to else fate)
         elif after is not None and after.is_live:
             staying += 1
         else:
@@ -229,6 +260,29 @@ def _fate(store: Store, task: Task, began: Instant, origin: str = "") -> Foresee
     return ForeseenTask(
         task_name(store, now), origin, node_name(store, now.node_id), after_s, now.reason.text if now.reason else ""
     )
+
+
+def _failovers(
+    store: Store, before: Iterable[Volume], happening: Happening, now: Instant
+) -> Iterator[ForeseenFailover]:
+    """Yield the volumes of lost nodes whose primary is now a node that had only a replica."""
+    for volume in before:
+        after = store.volumes.named(volume.name)
+        if after is not None and len(volume.nodes) == 1 and volume.nodes[0] in happening.lost:
+            for copy in volume.copies.kept:
+                if copy.node_id in after.nodes:
+                    origin, target = node_name(store, volume.nodes[0]), node_name(store, copy.node_id)
+                    yield ForeseenFailover(volume.name, origin, target, max(0.0, now - copy.at))
+
+
+def _moves(store: Store, before: Iterable[Volume], happening: Happening) -> Iterator[ForeseenMove]:
+    """Yield the volumes that were on drained nodes, and where each one is now."""
+    for volume in before:
+        after = store.volumes.named(volume.name) or volume
+        target = next((node_name(store, id) for id in after.nodes if id not in volume.nodes), "")
+        for id in volume.nodes:
+            if id in happening.drained - happening.lost:
+                yield ForeseenMove(volume.name, node_name(store, id), target)
 
 
 def _newcomers(store: Store, added: Iterable[Node], known: set[str], now: Instant) -> list[ForeseenTask]:

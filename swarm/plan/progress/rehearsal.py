@@ -98,6 +98,17 @@ class Rehearsal:
                 return True
         return False
 
+    def plan_concurrently(self) -> Iterator[None]:
+        """Call every planner that has work on the same state, then commit their plans. Yields after each call."""
+        plans = []
+        for seat in self._seats:
+            self._wake(seat)
+            if seat.keys:
+                plans.append((seat, *self._planned(seat)))
+                yield
+        for seat, keys, plan in plans:
+            self._commit_plan(seat, keys, plan)
+
     def settle(self) -> None:
         """Plan and commit until no planner has work at this instant."""
         for _ in self.settling():
@@ -128,7 +139,9 @@ class Rehearsal:
         return keys, plan
 
     def _call(self, seat: _Seat) -> None:
-        keys, plan = self._planned(seat)
+        self._commit_plan(seat, *self._planned(seat))
+
+    def _commit_plan(self, seat: _Seat, keys: Sequence[str], plan: Plan[Any]) -> None:
         if plan.groups:
             results, _ = self.commit(plan.groups)
             if any(results):

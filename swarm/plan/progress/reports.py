@@ -48,3 +48,7 @@ class DrainProgress:
     remaining: int
     converged: bool
     blocked: tuple[str, ...] = ()
+    migrating: int = 0
+    """The number of volumes that still have to migrate from the node."""
+    left_behind: tuple[str, ...] = ()
+    """Warnings about data that stays on the node. Set once the drain has converged."""

@@ -250,6 +250,14 @@ class FindGoneNodes(Request[GoneNodes]):
     nodes: tuple[ForeignNode, ...]
 
 
+@wire_message("dispatcher.leave_warnings", to="dispatcher", at=At.LEADER, roles=NODES)
+@frozen
+class GetLeaveWarnings(Request[tuple[str, ...]]):
+    """Ask which data the cluster would lose if the calling node left. NOT_FOUND: there is no such session."""
+
+    session_id: str
+
+
 @wire_message("dispatcher.leave", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
 class LeaveNode(Request[None]):

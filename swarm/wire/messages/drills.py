@@ -13,13 +13,15 @@ from swarm.wire.registry import MANAGERS, OPERATORS, At, wire_message
 @wire_message("drills.start", to="drills", at=At.MANAGER, roles=OPERATORS)
 @frozen
 class StartDrill(Request[str]):
-    """Have a machine stand still. Answers with the drill's id. PRECONDITION: something is missing already, or the managers would
-    have no majority."""
+    """Have a machine stand still. Answers with the drill's id. PRECONDITION: something is missing already, the managers would
+    have no majority, or data would be lost."""
 
     node_id: NodeId
     seconds: float
     is_tried: bool = False
     """Only say whether it could begin."""
+    accepts_data_loss: bool = False
+    """Begin even if a service would continue on older or empty data."""
 
 
 @wire_message("drills.report", to="drills", at=At.MANAGER, roles=OPERATORS)

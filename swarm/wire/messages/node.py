@@ -88,6 +88,15 @@ class LeaveProgress:
     done: bool = False
 
 
+@wire_message("agent.check_leave", to="agent", at=At.NODE, roles=LOCAL_ONLY)
+@frozen
+class CheckLeave(Request[tuple[str, ...]]):
+    """Ask which data the cluster would lose if this node left. UNAVAILABLE: no manager can be reached.
+
+    This is not a flag of `LeaveCluster`, because an older daemon would ignore the flag and leave.
+    """
+
+
 @wire_message("node.leave", to="node", at=At.NODE, roles=LOCAL_ONLY)
 @frozen
 class LeaveCluster(Subscribe[LeaveProgress]):

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import pytest
 import trio
+from attrs import evolve
 
-from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, Mount, ProcessSpec, Replicated, ServiceSpec, TaskSpec
+from swarm.model.states import Availability
 from swarm.plan.drills import DrillReport
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.testing.sim.containers import simulated_containers
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.drills import GetDrill, StartDrill
+from tests.sim.plots import change_node
 
 STILL_S = 40.0
 
@@ -68,3 +72,19 @@ def test_no_drill_when_something_is_missing_or_would_be() -> None:
         assert "node w2 is down" in await refused(world, "w1")
 
     assert run_world("no drill", story).violations == []
+
+
+def test_drill_that_would_restart_a_service_on_empty_data_is_refused() -> None:
+    async def story(world: World) -> None:
+        world.executors = simulated_containers
+        await world.boot(managers=1, workers=2)
+        await change_node(world, "m1", availability=Availability.DRAIN)
+        await world.ask("m1", CreateService(ServiceSpec("db", TaskSpec(ContainerSpec("db", mounts=(Mount("/d"),))))))
+        await world.converge(60)
+        (task,) = world.checkers.store.tasks()
+        request = StartDrill(task.node_id, STILL_S, is_tried=True)
+        with pytest.raises(SwarmError, match=r"would lose data: db.1 starts on w. without .* anonymous volume at /d"):
+            await world.ask("m1", request, to="drills")
+        assert await world.ask("m1", evolve(request, accepts_data_loss=True), to="drills") == ""
+
+    assert run_world("drill with data", story).violations == []

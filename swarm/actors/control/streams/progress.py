@@ -150,11 +150,13 @@ class Patience:
 
 
 async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainProgress]) -> None:
-    """Send a drain's progress whenever it changes, until nothing runs on the node."""
+    """Send a drain's progress whenever it changes, until it has converged."""
 
     def touches(event: Event) -> bool:
         found = event.object
-        return isinstance(found, Task) or (event.kind is Kind.NODE and isinstance(found, Node) and found.id == id)
+        if event.kind is Kind.NODE:
+            return isinstance(found, Node) and found.id == id
+        return event.kind in (Kind.TASK, Kind.VOLUME)
 
     async def describe(view: StoreView) -> DrainProgress:
         node = view.node(id)
