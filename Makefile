@@ -19,7 +19,7 @@ PYTHONS ?= $(shell for minor in 11 12 13 14 15; do if python3.$$minor -c '' 2>/d
 # Each daemon that a test starts would compile the whole package without bytecode, half a second of a processor.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: .coverage.decides .coverage.carries demo test quick pythons check format lint types layers unit fuzz simulate plants chaos machines coverage bench package clean
+.PHONY: .coverage.decides .coverage.carries demo test quick pythons check format lint types layers unit fuzz simulate plants chaos disks machines coverage bench package clean
 
 demo: $(RUNS)
 	$(BIN)/python -m swarm.commands.local.demo
@@ -77,6 +77,10 @@ plants: $(STAMP)
 
 chaos: $(STAMP)
 	$(BIN)/python -m pytest tests/chaos/test_random.py --chaos-minutes $(MINUTES)
+
+# Random volume transfers and power losses on ext4, XFS and btrfs, SEEDS on each. Needs root, xfsprogs and btrfs-progs.
+disks: $(STAMP)
+	$(BIN)/python -m pytest -q tests/ports/storage/test_file_systems.py --require=ext4,xfs,btrfs --disk-seeds=$(SEEDS)
 
 # Debian 11, 12, 13 and sid, and several firewalls, as one cluster. Root, and half an hour the first time.
 machines: $(STAMP)

@@ -43,6 +43,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--require", default="", metavar="NEED,...", help="fail instead of skipping if these needs are not met"
     )
+    parser.addoption("--disk-seeds", type=int, default=3, help="random power loss tests for each file system")
     parser.addoption("--chaos-minutes", help="how long tests/chaos draws faults (SWARM_CHAOS_MINUTES); by default 25 s")
     parser.addoption("--chaos-seed", help="the schedule of faults of tests/chaos (SWARM_CHAOS_SEED)")
 

@@ -21,6 +21,11 @@ _FICLONE = 0x40049409
 """ioctl_ficlone(2); Python has no name for it."""
 _PIECE_BYTES = 64 << 10
 """So many zeros in a row stay a hole when a file is duplicated."""
+_LOCAL_ATTRIBUTES = ("security.selinux", "security.evm", "trusted.SGI_ACL_")
+"""Prefixes of extended attributes that are never sent, set or removed. Each machine labels (SELinux) and signs (EVM) its own
+files. XFS lists each POSIX ACL a second time as `trusted.SGI_ACL_*`, and removing that name removes the ACL."""
+_HINT_ATTRIBUTES = ("btrfs.", "bcachefs.", "bcachefs_effective.")
+"""Prefixes of attributes that tell one kind of file system how to store the data. They are set where the target accepts them."""
 
 
 @frozen
@@ -148,13 +153,17 @@ def remove(path: Path) -> None:
 
 
 def attributes(path: Path | str, *, follow: bool) -> dict[str, str]:
-    """Access lists, capabilities and the like, where the file system has them."""
+    """Return the extended attributes that travel with a file (ACLs, capabilities and so on), with values in base64."""
     try:
         names = os.listxattr(path, follow_symlinks=follow)
-    except OSError:
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
         return {}
     found = {}
     for name in names:
+        if name.startswith(_LOCAL_ATTRIBUTES):
+            continue
         try:
             found[name] = base64.b64encode(os.getxattr(path, name, follow_symlinks=follow)).decode()
         except OSError as error:
@@ -163,12 +172,42 @@ def attributes(path: Path | str, *, follow: bool) -> dict[str, str]:
     return found
 
 
-def set_attributes(path: Path, wanted: dict[str, str]) -> None:
-    """Give it these and no others."""
+def set_attributes(path: Path, wanted: dict[str, str]) -> bool:
+    """Make the extended attributes of a file equal to `wanted`. Return whether that changed anything.
+
+    Raises an `OSError` that names the attribute if this file system cannot store it, unless it is only a storage hint.
+    """
     present = attributes(path, follow=False)
-    for name in present.keys() - wanted.keys():
-        if not name.startswith("security.selinux"):
-            os.removexattr(path, name, follow_symlinks=False)
+    # A hint that only the target has was inherited from a directory that its administrator configured.
+    obsolete = [name for name in present if name not in wanted and not name.startswith(_HINT_ATTRIBUTES)]
+    for name in obsolete:
+        os.removexattr(path, name, follow_symlinks=False)
+    has_changed = bool(obsolete)
     for name, value in wanted.items():
-        if present.get(name) != value and not name.startswith("security.selinux"):  # each machine labels its own
+        if present.get(name) == value or name.startswith(_LOCAL_ATTRIBUTES):  # older nodes send the local ones, too
+            continue
+        try:
             os.setxattr(path, name, base64.b64decode(value), follow_symlinks=False)
+            has_changed = True
+        except OSError as error:
+            if not name.startswith(_HINT_ATTRIBUTES):
+                reason = f"cannot set the extended attribute {name} of {path.name!r}: {error.strerror}"
+                raise OSError(error.errno, reason, str(path)) from error
+    return has_changed
+
+
+def set_metadata(path: Path, owner: tuple[int, int], mode: int, mtime_ns: int, wanted: dict[str, str]) -> bool:
+    """Set the owner, mode, modification time and extended attributes that differ. Return whether any did."""
+    info = path.lstat()
+    # The order matters: chown clears the setuid bit and the capabilities, and chmod rewrites the mask of the ACL.
+    has_changed = (info.st_uid, info.st_gid) != owner
+    if has_changed:
+        os.chown(path, *owner, follow_symlinks=False)
+    if not stat.S_ISLNK(info.st_mode) and (has_changed or stat.S_IMODE(info.st_mode) != stat.S_IMODE(mode)):
+        os.chmod(path, stat.S_IMODE(mode))
+        has_changed = True
+    has_changed |= set_attributes(path, wanted)
+    if info.st_mtime_ns != mtime_ns:
+        os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
+        has_changed = True
+    return has_changed

@@ -10,14 +10,14 @@ from typing import IO, Any
 
 from attrs import define, field
 
-from swarm.ports.storage import tree_files
+from swarm.ports.storage import disk, tree_files
 from swarm.ports.storage.tree_copy import CopyBroken, NoRoom
 from swarm.ports.storage.tree_files import remove, walk
 
 LINE_BYTES_MAX = 1 << 20
 FILES_SYNCED_MAX = 200
-"""If more have changed, the whole machine is flushed at once. That takes long where others write, and a service waits for the
-last pass."""
+"""If more have changed, the whole file system is flushed at once. That also waits for the data of other writers, and a service is
+down during the last pass."""
 
 
 @define
@@ -37,7 +37,7 @@ class Receiver:
     _path: Path = Path()
     """Of the file that is being written."""
     _changed: dict[Path, None] = field(factory=dict)
-    """What has to reach the disk: files that this pass has written, and directories with new names."""
+    """The paths whose content, entries or metadata this pass has changed. They are flushed before the pass is complete."""
 
     def begin(self) -> None:
         """Prepare for a pass."""
@@ -167,18 +167,24 @@ class Receiver:
             self._clear(self.root / name)
         for name, entry in reversed(self._named.items()):
             path = self.root / name
-            os.chown(path, *entry["owner"], follow_symlinks=False)
-            if "link" not in entry:
-                os.chmod(path, stat.S_IMODE(entry["mode"]))
-            tree_files.set_attributes(path, entry["more"])
-            os.utime(path, ns=(entry["time"], entry["time"]), follow_symlinks=False)
-        if len(self._changed) > FILES_SYNCED_MAX:
-            os.sync()
-        else:
-            for path in (*self._changed, self.root):
-                if path.exists():  # else it has another name by now
-                    tree_files.sync(path)
+            if tree_files.set_metadata(path, tuple(entry["owner"]), entry["mode"], entry["time"], entry["more"]):
+                self._changed[path] = None
+        self._flush()
         self.number, self.is_whole = self._next, True
+
+    def _flush(self) -> None:
+        """Make every change of this pass durable.
+
+        On ext4 and XFS, one fsync usually commits all earlier metadata changes as well. On btrfs it does not, so each changed
+        inode needs its own, even if only its owner has changed.
+        """
+        # A symbolic link cannot be opened for fsync.
+        if len(self._changed) > FILES_SYNCED_MAX or any(path.is_symlink() for path in self._changed):
+            disk.sync_file_system(str(self.root))
+            return
+        for path in (*self._changed, self.root):
+            if path.exists():  # else it has another name by now
+                tree_files.sync(path)
 
 
 def _name(encoded: str) -> str:

@@ -18,6 +18,7 @@ import fcntl
 import os
 import struct
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -28,6 +29,8 @@ from attrs import frozen
 FILE_SYSTEMS = ("ext4", "xfs", "btrfs")
 IMAGE_BYTES = 320 << 20
 """mkfs.xfs refuses less than 300 MB. The image is sparse."""
+RELEASE_S_MAX = 30.0
+"""How long to wait for the kernel to release an unmounted image."""
 
 _FS_IOC_SHUTDOWN = 0x8004587D
 _SHUTDOWN_NOLOGFLUSH = 2
@@ -59,19 +62,32 @@ class LoopDisk:
             raise
         finally:
             os.close(descriptor)
-        _run("umount", self.path)
+        self.unmount()
+        # Mounting before the old superblock is gone would attach to it again, still shut down.
+        deadline = time.monotonic() + RELEASE_S_MAX
+        while _run("losetup", "--associated", self.image):
+            if time.monotonic() > deadline:
+                raise OSError(f"{self.path} is still in use; is a file on it open?")
+            time.sleep(0.01)
         self.mount()
 
     def mount(self) -> None:
-        """Mount the image. Unmounting releases the loop device."""
+        """Create the mount point and mount the image."""
+        self.path.mkdir()
         _run("mount", "-t", self.file_system, "-o", _MOUNT_OPTIONS[self.file_system], self.image, self.path)
+
+    def unmount(self) -> None:
+        """Detach the file system everywhere. The kernel releases the loop device when the last open file is closed."""
+        _run("umount", "--lazy", self.path)
+        # A mount namespace that another test has created meanwhile has a copy of the mount. Removing the mount point detaches it.
+        self.path.rmdir()
 
 
 @contextmanager
 def mount_new_disk(file_system: str, directory: Path) -> Iterator[LoopDisk]:
-    """Create an empty file system in the new `directory` and keep it mounted during the block."""
+    """Create an empty file system in `directory` and keep it mounted during the block."""
     disk = LoopDisk(file_system, directory / "image", directory / "mount")
-    disk.path.mkdir(parents=True)
+    directory.mkdir(parents=True, exist_ok=True)
     with disk.image.open("xb") as image:
         image.truncate(IMAGE_BYTES)
     try:
@@ -79,8 +95,9 @@ def mount_new_disk(file_system: str, directory: Path) -> Iterator[LoopDisk]:
         disk.mount()
         yield disk
     finally:
-        if disk.path.is_mount():
-            _run("umount", "--lazy", disk.path)  # the traceback of a failed test may still hold files open
+        # Not `is_mount`: it cannot stat a file system that has shut down.
+        if f" {disk.path.parent.resolve() / disk.path.name} " in Path("/proc/self/mounts").read_text():
+            disk.unmount()
         disk.image.unlink()
 
 
@@ -101,7 +118,8 @@ def other_loop_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[
         yield disk
 
 
-def _run(*command: str | Path) -> None:
+def _run(*command: str | Path) -> str:
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     if result.returncode:
         raise OSError(f"{' '.join(map(str, command))} failed: {result.stderr.strip()}")
+    return result.stdout
