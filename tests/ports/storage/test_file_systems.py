@@ -95,10 +95,11 @@ def test_power_loss_works_while_another_namespace_has_the_mount(loop_disk: LoopD
 
 
 def test_incremental_replica_survives_power_loss(loop_disk: LoopDisk, tmp_path: Path) -> None:
-    sender, data = Sender(make_tree(tmp_path / "source")), make_volume(loop_disk)
+    # One level down, so that syncing the root of the replica does not happen to log the unchanged directories.
+    sender, data = Sender(make_tree(tmp_path / "source/data").parent), make_volume(loop_disk)
     replicate(sender, data, "first")
     loop_disk.flush()
-    (sender.root / "wal/1").write_text("changed")
+    (sender.root / "data/wal/1").write_text("changed")
     replicate(sender, data, "second", base="first")
     loop_disk.lose_power()
     assert snapshot(data.with_name("_copy-second")) == snapshot(sender.root)
@@ -185,7 +186,7 @@ def change_randomly(root: Path, draw: random.Random) -> None:
 
 
 def test_random_transfers_survive_power_loss(loop_disk: LoopDisk, tmp_path: Path, seed: int) -> None:
-    draw, source = random.Random(seed), make_tree(tmp_path / "source")
+    draw, source = random.Random(seed), make_tree(tmp_path / "source/data").parent
     mover, replicator, holder, base = Sender(source), Sender(source), make_volume(loop_disk, "replicated"), ""
     for number in range(4):
         data = make_volume(loop_disk, f"moved-{number}")
