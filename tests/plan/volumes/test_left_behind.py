@@ -10,6 +10,7 @@ from swarm.model.copies import OnLoss
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import Home, ManagerStatus, Volume
 from swarm.model.specs import ContainerSpec, Global, Mount, Placement, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
+from swarm.model.specs.schedule import Schedule
 from swarm.model.states import Availability, MountType, Role
 from swarm.plan.progress.drain import drain_progress
 from swarm.plan.progress.foreseen import ForeseenMove, Foresight
@@ -132,6 +133,15 @@ def test_what_if_foretells_a_failover_and_its_lost_writes() -> None:
     assert found.describe_data_loss() == [
         "volume data is restored from its copy on w2, which is 100 s old: later writes on w1 are lost"
     ]
+
+
+def test_what_if_foretells_the_failover_that_a_scheduled_job_would_cause() -> None:
+    world = replicated(OnLoss.COPY)
+    world.scale(0, "db")
+    world.create(evolve(database("dump", mode=ReplicatedJob(1, 1)), schedule=Schedule("*/5 * * * *"), at_most_one=True))
+    world.run()
+    found = forecast(world, Happening(lost=frozenset({W1})))
+    assert [(each.volume, each.to) for each in found.failovers] == [("data", "w2")]
 
 
 def test_what_if_foretells_no_loss_for_a_volume_that_waits_for_its_node() -> None:
