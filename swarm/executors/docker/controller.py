@@ -10,6 +10,7 @@ Once the container may run, the engine's refusal to inspect, stop or remove it i
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import Any
 
@@ -37,6 +38,7 @@ from swarm.executors.docker.inspected import (
     health_of,
     hostname_of,
     image_volumes_of,
+    is_marked_unhealthy,
     is_running,
     is_unhealthy,
     start_refusal,
@@ -54,6 +56,8 @@ from swarm.model.shares import named_shares
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 
+HEALTH_POLL_S = 2.0
+"""Seconds between inspections of a container from its pause until its next successful probe."""
 KILL_WAIT_S_MAX = 30.0
 """Seconds that the engine may take to notice the end of a container that it killed."""
 
@@ -158,7 +162,7 @@ class DockerController:
                 return exit_of(found["State"])
             if status == CREATED:
                 return Exit(None, found["State"].get("Error") or "it was never started")
-            await seen.changed.wait()
+            await (self._wait_for_health_change(seen) if is_judged else seen.changed.wait())
 
     # --- stopping --------------------------------------------------------------------------------------------------
     async def shutdown(self) -> Exit:
@@ -231,7 +235,7 @@ class DockerController:
             found = seen.found
             if found is None:
                 raise ExecutorError(f"container {self._name} was removed from outside swarm before it was healthy")
-            await self._refuse_unhealthy(found)
+            await self._refuse_unhealthy(found, is_starting=True)
             if found["State"]["Status"] in ENDED:
                 exit = exit_of(found["State"])
                 if exit.code == 0:
@@ -239,11 +243,19 @@ class DockerController:
                 raise TaskExited(f"it ended with exit code {exit.code} before it was healthy", exit)
             if health_of(found).get("Status") == "healthy":
                 return
-            await seen.changed.wait()
+            await self._wait_for_health_change(seen)
 
-    async def _refuse_unhealthy(self, found: dict[str, Any]) -> None:
+    async def _wait_for_health_change(self, seen: Observation) -> None:
+        """Wait until the observation is outdated. After a pause, failing probes cause no event, so this polls."""
+        is_polling = seen.found is not None and is_marked_unhealthy(seen.found)
+        with trio.move_on_after(HEALTH_POLL_S if is_polling else math.inf):
+            await seen.changed.wait()
+            return
+        self._last = None
+
+    async def _refuse_unhealthy(self, found: dict[str, Any], *, is_starting: bool = False) -> None:
         """Stop an inspected container that is unhealthy, and raise `TaskExited` with the probe's output."""
-        if is_unhealthy(found):
+        if is_unhealthy(found, is_starting=is_starting):
             exit = await self.shutdown()
             raise TaskExited(f"its health check failed: {decisive_health_output(found)}", exit)
 

@@ -26,7 +26,8 @@ RECONNECT_S_MIN = 0.2
 RECONNECT_S_MAX = 10.0
 RECONCILE_PERIOD_S = 60.0
 """Seconds for which a lost event may go unnoticed while the stream seems to work."""
-ACTIONS = ("start", "die", "destroy", "health_status")
+ACTIONS = ("start", "die", "destroy", "health_status", "unpause")
+"""A pause sets the health status to "unhealthy" without a `health_status` event, so "unpause" stands in for that one."""
 RUNNING = frozenset({"running", "paused", "restarting", "created"})
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -19,6 +20,8 @@ ENDED = frozenset({"exited", "dead", "stopped"})
 WITHOUT_PROCESSES = ENDED | {CREATED, "removing"}
 DEFAULT_HEALTH_RETRIES = 3
 """The engine's own default, if neither spec nor image sets one."""
+DEFAULT_HEALTH_INTERVAL_NS = 30 * 10**9
+"""The engine's default time between two probes."""
 _BY_PROGRAM, _BY_CONTAINER = "address already in use", "port is already allocated"
 """The engine's words for a port that is taken."""
 _ENDPOINT = re.compile(
@@ -72,16 +75,37 @@ def health_of(found: dict[str, Any]) -> dict[str, Any]:
     return found["State"].get("Health") or {}
 
 
-def is_unhealthy(found: dict[str, Any]) -> bool:
-    """Whether too many of an inspected container's probes have failed.
+def is_unhealthy(found: dict[str, Any], *, is_starting: bool = False) -> bool:
+    """Return whether too many of an inspected container's probes have failed in a row.
 
-    The engine reports every container that has ended as unhealthy, so for those the probes count. A container that was
-    stopped for failed probes is then judged the same way by every agent.
+    The engine's status is not enough. It becomes "unhealthy" whenever the engine stops probing, which it does when a container
+    ends or is paused, and after a pause it stays so until a probe succeeds. A probe that a pause interrupts is discarded, so
+    the failing streak is reliable (moby: `CloseMonitorChannel`, and `handleProbeResult` in daemon/health.go).
+
+    `is_starting` says that the container has not been healthy yet. The engine only honors the start period while the status is
+    "starting", so after a pause its streak includes failures that must not count.
     """
     health = health_of(found)
-    return health.get("Status") == "unhealthy" and (
-        is_running(found) or health["FailingStreak"] >= health_retries(found)
-    )
+    if not is_marked_unhealthy(found) or health["FailingStreak"] < health_retries(found):
+        return False
+    return not (is_starting and _failed_in_start_period(found))
+
+
+def is_marked_unhealthy(found: dict[str, Any]) -> bool:
+    """Return whether the engine's status is "unhealthy". While it is, further failed probes cause no event."""
+    return health_of(found).get("Status") == "unhealthy"
+
+
+def _failed_in_start_period(found: dict[str, Any]) -> bool:
+    """Return whether the oldest of the failed probes that exhausted the retries began within the start period."""
+    check, retries = found["Config"].get("Healthcheck") or {}, health_retries(found)
+    probes = (health_of(found).get("Log") or [])[-retries:]
+    if not check.get("StartPeriod") or not probes:
+        return False
+    began = datetime.fromisoformat(probes[0]["Start"]) - datetime.fromisoformat(found["State"]["StartedAt"])
+    # The engine's log keeps five probes. Each older one began at least one interval before the next.
+    earlier_ns = (retries - len(probes)) * (check.get("Interval") or DEFAULT_HEALTH_INTERVAL_NS)
+    return bool(began.total_seconds() * 1e9 - earlier_ns < check["StartPeriod"])
 
 
 def health_retries(found: dict[str, Any]) -> int:

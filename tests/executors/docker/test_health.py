@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 import trio
+from attrs import evolve
 
-from swarm.executors.base import TaskExited
+from swarm.executors.base import TaskExited, Workload
+from swarm.executors.docker.engine_events import RECONCILE_PERIOD_S
 from swarm.model.specs import HealthCheck
 from tests.executors.docker.world import DockerHarness, inspect, prepared, sh
 
@@ -88,3 +92,64 @@ async def test_health_that_changed_before_events_came_is_noticed(harness: Docker
         finally:
             with trio.CancelScope(shield=True):
                 await controller.remove()
+
+
+async def pause_for(harness: DockerHarness, workload: Workload, seconds: float) -> None:
+    await trio.to_thread.run_sync(harness.engine.api.pause, workload.name)
+    await trio.sleep(seconds)
+    await trio.to_thread.run_sync(harness.engine.api.unpause, workload.name)
+
+
+async def test_pause_is_not_a_failed_health_check(harness: DockerHarness) -> None:
+    """A probe is nearly always running, and each pause outlasts its timeout. A single failure would be enough."""
+    check = HealthCheck(("CMD-SHELL", "sleep 0.5"), interval_s=0.1, timeout_s=3, retries=1)
+    workload = harness.container(sh(harness, "sleep 60", health=check))
+    async with prepared(harness, workload) as controller:
+        await controller.start()
+        async with trio.open_nursery() as nursery:
+            await trio.sleep(0.3)
+            nursery.start_soon(pause_for, harness, workload, 3.5)
+            while (await inspect(harness, workload))["State"]["Status"] != "paused":
+                await trio.sleep(0.05)
+            with trio.move_on_after(5) as waiting:  # a new controller inspects the container at once
+                await harness.executor().controller(workload).wait()
+        assert waiting.cancelled_caught
+        assert (await inspect(harness, workload))["State"]["Status"] == "running"
+
+
+async def test_probes_that_fail_after_a_pause_are_noticed_without_an_event(harness: DockerHarness) -> None:
+    """The pause has already set the status to unhealthy, so the engine reports no change when the probes fail."""
+    script = "trap 'rm /ready' USR1; touch /ready; while :; do sleep 0.1; done"
+    check = HealthCheck(("CMD-SHELL", "test -e /ready"), interval_s=1, timeout_s=30, retries=3)
+    workload = harness.container(sh(harness, script, health=check))
+
+    async def break_and_pause() -> None:
+        await trio.to_thread.run_sync(harness.engine.api.kill, workload.name, "USR1")
+        await pause_for(harness, workload, 0.1)
+
+    async with prepared(harness, workload) as controller, trio.open_nursery() as nursery:
+        await controller.start()
+        nursery.start_soon(break_and_pause)
+        with trio.fail_after(RECONCILE_PERIOD_S / 2), pytest.raises(TaskExited, match="exit code 1"):
+            await controller.wait()
+
+
+@pytest.mark.parametrize(("start_period_s", "becomes_healthy"), [(50, True), (3, False)])
+async def test_pause_does_not_end_the_start_period(
+    harness: DockerHarness, start_period_s: float, becomes_healthy: bool
+) -> None:
+    check = evolve(probe("test -e /ready"), start_period_s=start_period_s)
+    script = "sleep 4; touch /ready; sleep 60" if becomes_healthy else "sleep 60"
+    workload = harness.container(sh(harness, script, health=check))
+
+    async def pause_once_running() -> None:
+        while (await inspect(harness, workload))["State"]["Status"] != "running":
+            await trio.sleep(0.05)
+        await pause_for(harness, workload, 0.1)
+
+    async with prepared(harness, workload) as controller, trio.open_nursery() as nursery:
+        nursery.start_soon(pause_once_running)
+        began = trio.current_time()
+        with nullcontext() if becomes_healthy else pytest.raises(TaskExited, match="health check failed"):
+            await controller.start()
+        assert trio.current_time() - began > 3
