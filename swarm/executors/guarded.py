@@ -69,6 +69,14 @@ class GuardedExecutor:
             raise ExecutorError(f"the executor {self.kind} cannot end a task by itself, as --at-most-one needs it")
         return LeasedController(controller, workload, self.leases)
 
+    async def kill(self, workload: Workload) -> None:
+        """Kill the task through a controller of its own, whatever operation its supervisor is waiting for."""
+
+        async def terminate() -> None:
+            await self._executor.controller(workload).terminate()
+
+        await self.guarded(terminate())
+
     async def describe(self, base: NodeDescription) -> NodeDescription:
         return await self.guarded(self._executor.describe(base))
 

@@ -14,6 +14,8 @@ class Guarding:
 
     def __init__(self) -> None:
         self._guards: dict[TaskId, Guard] = {}
+        self._marks: dict[TaskId, Marks] = {}
+        """The marks that each guard was started with."""
 
     def since_boot(self) -> float:
         return guards.since_boot()
@@ -23,16 +25,19 @@ class Guarding:
         if known is not None and known.is_alive:
             known.set(until)
             return
-        marks = await self.marks_of(workload)
+        # Replacing a dead guard whose lease has expired must not depend on the runtime, which may be hanging.
+        is_overdue = known is not None and until <= self.since_boot()
+        marks = self._marks[workload.task_id] if is_overdue else await self.marks_of(workload)
         await self.end_lease(workload)
         try:
             made = guards.guard(workload.task_id, until, marks)
         except OSError as error:
             raise TemporaryError(f"no process can watch over its lease: {error.strerror}") from None
-        self._guards[workload.task_id] = made
+        self._guards[workload.task_id], self._marks[workload.task_id] = made, marks
         await threads.run_sync(guards.end_others, workload.task_id, made.pid)
 
     async def end_lease(self, workload: Workload) -> None:
+        self._marks.pop(workload.task_id, None)
         known = self._guards.pop(workload.task_id, None)
         if known is not None:
             known.end()

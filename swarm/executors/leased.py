@@ -1,7 +1,8 @@
 """Tasks that must never run twice: they run only while their node has a lease for them.
 
 An executor that is `Leasing` ends a task when its lease is over, whatever has become of the daemon. `LeasedController`
-lets a task start only with a lease, and the agent renews it.
+lets a task start only with a lease, and the agent renews it. The agent also kills the task when the lease expires, in
+case the executor's own mechanism has failed.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Leasing(Protocol):
 
     async def lease(self, workload: Workload, until: float) -> None:
         """Kill the task at this moment of that clock, even if no daemon runs then. A later call moves the moment. Called before
-        the start for the first time."""
+        the start for the first time, and once more with a moment in the past if the lease expires."""
         ...
 
     async def end_lease(self, workload: Workload) -> None:

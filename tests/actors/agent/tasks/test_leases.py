@@ -8,9 +8,13 @@ import pytest
 import trio
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
+from swarm.executors.leased import CUT_OFF
 from swarm.model.ids import TaskId
-from swarm.testing.executor import SimulatedExecutor
-from tests.actors.agent.world import Bench, S, task
+from swarm.plan.nodes.leases import LEASE_S
+from swarm.runtime import ErrorCode, SwarmError, Turn, on
+from swarm.testing.executor import Script, SimulatedExecutor, SimulatedMachine, always
+from swarm.wire.messages.usage import RenewLease
+from tests.actors.agent.world import Bench, FakeDispatcher, S, task
 
 
 @pytest.mark.parametrize("bug", [ExecutorError("its engine is elsewhere"), KeyError("Id")])
@@ -61,3 +65,81 @@ async def test_a_runtime_that_hangs_for_one_task_costs_no_other_its_lease(autoju
         await trio.sleep(100)
         assert [each.task_id for each in bench.machine.running()] == ["a"]
         assert bench.dispatcher.states("a")[-1] is S.RUNNING
+
+
+class Unguarded(SimulatedExecutor):
+    """An executor whose guards have been killed: nothing ends a task when its lease expires."""
+
+    async def lease(self, workload: Workload, until: float) -> None:
+        await trio.lowlevel.checkpoint()
+
+
+class CutOffDispatcher(FakeDispatcher):
+    is_cut_off = False
+
+    @on(RenewLease)
+    def renew_lease(self, request: RenewLease, turn: Turn[None]) -> None:
+        if self.is_cut_off:
+            raise SwarmError(ErrorCode.UNAVAILABLE, "the node is cut off")
+        self.leases.append(trio.current_time())
+
+
+def make_unguarded_bench(script: Script | None = None) -> Bench:
+    bench = Bench(SimulatedMachine(always(script or Script())), dispatcher=CutOffDispatcher(), executor_class=Unguarded)
+    bench.dispatcher.first = (bench.assignments(task("a", service="ledger"), task("b"), full=True),)
+    return bench
+
+
+def list_running(bench: Bench) -> list[str]:
+    return sorted(workload.task_id for workload in bench.machine.running())
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+async def test_daemon_kills_a_task_when_its_lease_expires(autojump_clock: Any, is_stopping: bool) -> None:
+    bench = make_unguarded_bench(Script(stop_s=None))
+    async with bench.agent():
+        await trio.sleep(102)
+        bench.dispatcher.is_cut_off = True
+        expires_at = bench.dispatcher.leases[-1] + LEASE_S
+        await trio.sleep_until(expires_at - 1)
+        if is_stopping:
+            await bench.send(task("a", S.SHUTDOWN, "ledger"))
+        await trio.sleep(0.9)
+        assert list_running(bench) == ["a", "b"]
+        await trio.sleep(0.2)
+        assert list_running(bench) == ["b"]
+        await trio.sleep(5)
+        assert is_stopping or CUT_OFF in bench.dispatcher.statuses[TaskId("a")].error
+
+
+async def test_daemon_retries_the_kill_while_the_runtime_does_not_answer(autojump_clock: Any) -> None:
+    bench = make_unguarded_bench()
+    async with bench.agent():
+        await trio.sleep(10)
+        bench.dispatcher.is_cut_off = bench.machine.is_silent = True
+        await trio.sleep(30)
+        bench.machine.is_silent = False
+        await trio.sleep(2)
+        assert list_running(bench) == ["b"]
+
+
+async def test_restarted_daemon_kills_a_task_whose_lease_it_never_renewed(autojump_clock: Any) -> None:
+    bench = make_unguarded_bench()
+    async with bench.agent():
+        await trio.sleep(10)
+    bench.dispatcher.is_cut_off = True
+    async with bench.agent():
+        await trio.sleep(LEASE_S - 1)
+        assert list_running(bench) == ["a", "b"]
+        await trio.sleep(2)
+        assert list_running(bench) == ["b"]
+
+
+async def test_task_that_waited_long_for_its_first_lease_starts(autojump_clock: Any) -> None:
+    bench = make_unguarded_bench()
+    bench.dispatcher.is_cut_off = True
+    async with bench.agent():
+        await trio.sleep(60)
+        bench.dispatcher.is_cut_off = False
+        await trio.sleep(120)
+        assert list_running(bench) == ["a", "b"]
