@@ -163,8 +163,9 @@ class World:
 
     def program(self, task: Task) -> str:
         found = self.store.spec_of(task)
-        assert found is not None and isinstance(found.task.runtime, ProcessSpec)
-        return found.task.runtime.command[1]
+        assert found is not None
+        runtime = found.task.runtime
+        return runtime.command[1] if isinstance(runtime, ProcessSpec) else runtime.image
 
     def programs(self, name: str = "web") -> list[str]:
         """The versions that run, by slot."""

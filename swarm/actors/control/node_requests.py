@@ -17,7 +17,7 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.departure import departure
 from swarm.plan.nodes.fencing import fence
-from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, may_run_on
+from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, find_unleased_tasks, may_run_on
 from swarm.plan.volumes.failover import given_up, only_on
 from swarm.plan.wording import listed
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -71,6 +71,13 @@ def remove_node(view: StoreView, who: str, force: bool, now: Instant, *, member:
             f"node {name} is ready and cannot be removed",
             {"hint": f"run swarm leave on it, or swarm node rm --force {name}"},
         )
+    if unleased := find_unleased_tasks(view, node):
+        names = ", ".join(sorted({service.spec.name for one in unleased if (service := view.service(one.service_id))}))
+        hint = f"swarm node drain {name} first"
+        if node.status.state is not NodeState.READY:
+            hint = f"make sure that the machine is off, then run swarm node fence {name}"
+        text = f"node {name} may still run tasks that started before --at-most-one was set and have no lease: {names}"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
     if running := may_run_on(view, node, now):
         names = ", ".join(sorted({service.spec.name for one in running if (service := view.service(one.service_id))}))
         hint = f"swarm node drain {name} first"

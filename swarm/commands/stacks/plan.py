@@ -15,7 +15,7 @@ from swarm.commands.compose.exported import STACK_IMAGE
 from swarm.commands.compose.scaling import with_present_number
 from swarm.commands.compose.schedule import kept_pause
 from swarm.commands.compose.stack import Stack, StackFile
-from swarm.model.copies import CopyRule
+from swarm.model.copies import CopyRule, OnLoss
 from swarm.model.image import familiar_name, image_name
 from swarm.model.labels import STACK_LABEL
 from swarm.model.mounts import driver_volumes
@@ -216,6 +216,8 @@ def steps(
     for volume in stack.volumes:
         if volume.name not in made:
             yield DeployStep("create", "volume", volume.name, request=CreateDriverVolume(volume))
+    # `on_loss: copy` requires `x-at-most-one`, so it is turned off before services change, and on after they have.
+    yield from _copies(stack, present, ends_failover=True)
     services = {view.service.spec.name: view.service for view in present.services}
     for spec in _in_start_order(stack.services):
         stored = services.get(spec.name)
@@ -227,20 +229,21 @@ def steps(
         elif text := _change_text(stored, spec, stale.get(spec.name, ())):
             change = ChangeService(stored.id, spec, frozenset(stale.get(spec.name, ())))
             yield DeployStep("update", "service", spec.name, text, request=change)
-    yield from _copies(stack, present)
+    yield from _copies(stack, present, ends_failover=False)
     for service in left_over(stack, present) if prune else ():
         yield DeployStep(
             "remove", "service", service.spec.name, "no longer in the file", request=RemoveService(service.id)
         )
 
 
-def _copies(stack: Stack, present: Present) -> Iterator[DeployStep]:
-    """Say how volumes are copied, once their services may be there."""
+def _copies(stack: Stack, present: Present, *, ends_failover: bool) -> Iterator[DeployStep]:
+    """Yield the changes to replication rules: either those that turn automatic failover off, or all others."""
     there = {it.volume.name: it.volume.copies.rule for it in present.volumes}
     for wanted in stack.copies:
         stored = there.get(wanted.name, CopyRule())
         found = CopyRule(wanted.count or 0, wanted.every_s or stored.every_s, wanted.on_loss or stored.on_loss)
-        if found != stored:
+        is_ending = stored.on_loss is OnLoss.COPY and (found.on_loss is not OnLoss.COPY or not found.count)
+        if found != stored and is_ending == ends_failover:
             yield DeployStep("update", "volume", wanted.name, f"{wanted.count} copies", request=wanted)
 
 

@@ -76,6 +76,33 @@ def may_run_on(view: StoreView, node: Node, now: Instant) -> list[Task]:
     return [task for task, _ in _leased(view, node)]
 
 
+def find_unleased_tasks(view: StoreView, node: Node) -> list[Task]:
+    """Return the node's tasks that have no lease although their service has `at_most_one`.
+
+    They were started before the flag was set, and the update has not replaced them. Nothing stops them while their node is
+    cut off, however long the managers wait.
+    """
+    return [
+        task
+        for task in view.tasks_of_node(node.id)
+        if task.is_on_node and _has_flag(strictest_spec(view, task)) and not _has_flag(view.spec_of(task))
+    ]
+
+
+def strictest_spec(view: StoreView, task: Task) -> ServiceSpec | None:
+    """Return the spec that decides whether the task may overlap with its successor.
+
+    It is the service's current spec if that has `at_most_one`, because the successor will have it. Otherwise it is the
+    task's own.
+    """
+    service = view.service(task.service_id)
+    return service.spec if service is not None and service.spec.at_most_one else view.spec_of(task)
+
+
+def _has_flag(spec: ServiceSpec | None) -> bool:
+    return spec is not None and spec.at_most_one
+
+
 def _leased(view: StoreView, node: Node) -> Iterator[tuple[Task, ServiceSpec]]:
     for task in view.tasks_of_node(node.id):
         if task.is_on_node and (spec := view.spec_of(task)) is not None and spec.at_most_one:

@@ -108,9 +108,7 @@ def _count_slot(ctx: ServiceContext, slot: Slot, count: Count) -> None:
         count.began_max = max(count.began_max, min(map(_began, right)))
         count.surplus += len(live) - 1
     elif live:
-        if given_up_task(ctx, slot) is not None and all(
-            ctx.place(task.node_id) is not NodeCondition.LOST for task in live
-        ):
+        if given_up_task(ctx, slot) is not None and all(ctx.place_of(task) is not NodeCondition.LOST for task in live):
             count.lost += 1  # a task still runs, but not the wanted one, which has already been tried
     elif (finished := finished_task(ctx, slot)) is not None:
         if finished.status.state is TaskState.COMPLETE:
@@ -123,7 +121,7 @@ def _is_right(ctx: ServiceContext, task: Task) -> bool:
     return (
         task.status.state is _RUNNING
         and task.desired is _RUNNING
-        and ctx.place(task.node_id) is NodeCondition.FINE
+        and ctx.place_of(task) is NodeCondition.FINE
         and ctx.is_clean(task)
     )
 

@@ -28,6 +28,7 @@ from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.nodes.leases import strictest_spec
 from swarm.plan.schedule.filters import is_offer_changed
 from swarm.plan.wording import cores, size
 
@@ -81,7 +82,7 @@ class ConstraintEnforcer:
             if node is not None and node.spec.availability is Availability.ACTIVE:
                 with about(key):
                     found = misfits(node, view, memory.aside)
-                groups += [(rejection(task, error, now, view.spec_of(task)),) for task, error in found]
+                groups += [(rejection(task, error, now, strictest_spec(view, task)),) for task, error in found]
             if key in memory.changed:
                 until = memory.changed[key] = min(memory.changed[key], Instant(now + LATE_S))
                 if until <= now:

@@ -19,6 +19,7 @@ from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.nodes.leases import strictest_spec
 from swarm.plan.schedule.companions import companion_of, stay_with_companion
 from swarm.plan.schedule.enforce import rejection
 
@@ -84,7 +85,7 @@ class PartedPlanner:
             if key not in memory.aside:
                 with about(key):
                     groups += [
-                        (rejection(task, error, now, view.spec_of(task)),)
+                        (rejection(task, error, now, strictest_spec(view, task)),)
                         for task, error in parted(view, ServiceId(key))
                     ]
         return Plan(memory=memory, groups=tuple(groups))

@@ -150,16 +150,20 @@ class ServiceContext:
 
     # --- nodes -----------------------------------------------------------------------------------------------------
     def place(self, node_id: NodeId) -> NodeCondition:
-        """The present state of the node for a task of this service."""
-        return self._judged(node_id)[0]
+        """Return the node's condition for a task of the current revision. For a given task, use `place_of`."""
+        return self._judge_for_spec(node_id, self.spec)[0]
 
-    def next_loss(self, node_id: NodeId) -> Instant | None:
-        """When the node's tasks will count as lost if its state does not change. None if they will not."""
-        return self._judged(node_id)[1]
+    def place_of(self, task: Task) -> NodeCondition:
+        """Return the condition of the task's node, as it matters to this task."""
+        return self._judge_for_task(task)[0]
 
-    def is_well(self, node_id: NodeId) -> bool:
-        """Whether a task on the node can stay there, with no loss expected. True for a task without a node."""
-        return self._judged(node_id) == _WELL
+    def next_loss(self, task: Task) -> Instant | None:
+        """Return when the task will count as lost if its node's state does not change. None if it will not."""
+        return self._judge_for_task(task)[1]
+
+    def is_well(self, task: Task) -> bool:
+        """Return whether the task can stay on its node, with no loss expected. True for a task without a node."""
+        return self._judge_for_task(task) == _WELL
 
     def stops_stuck(self, node_id: NodeId) -> bool:
         """Whether the node is drained, and its tasks stop also when they fit on no other one."""
@@ -170,6 +174,19 @@ class ServiceContext:
         """The node's host name, else its shortened id."""
         name = node_name(self.view, node_id)
         return short(name) if name == node_id else name
+
+    def _judge_for_task(self, task: Task) -> _Judged:
+        # Whether a task has a lease depends on its own revision. The service's current spec differs from that while an
+        # update that adds or removes `at_most_one` has not reached the task.
+        judged = self._judged(task.node_id)
+        return judged if judged == _WELL else self._judge_for_spec(task.node_id, self.spec_of(task))
+
+    def _judge_for_spec(self, node_id: NodeId, spec: ServiceSpec) -> _Judged:
+        node = self.view.node(node_id) if spec.at_most_one else None
+        if node is None or not node.status.state.is_away:
+            return self._judged(node_id)
+        # A leased task is never lost here: the dispatcher orphans it once its lease has expired (plan/nodes/leases.py).
+        return (NodeCondition.DRAINED if node.spec.availability is Availability.DRAIN else NodeCondition.FINE), None
 
     def _judged(self, node_id: NodeId) -> _Judged:
         known = self._seen.get(node_id)
@@ -186,7 +203,7 @@ class ServiceContext:
         return (NodeCondition.DRAINED if node.spec.availability is Availability.DRAIN else NodeCondition.FINE), lost_at
 
     def lost_at(self, status: NodeStatus) -> Instant | None:
-        """When an unreachable node's tasks are to be replaced. None while the node is not known to be unreachable.
+        """Return when an unreachable node's unleased tasks are to be replaced. None while it is not known to be unreachable.
 
         Without `replace_after_s`, that is when the node is declared DOWN. Otherwise the time counts from the moment at
         which the node fell silent. DOWN is declared three heartbeat periods later, so those are subtracted for a DOWN
@@ -194,8 +211,6 @@ class ServiceContext:
         """
         if not status.state.is_away:
             return None
-        if self.spec.at_most_one:
-            return None  # the dispatcher gives its tasks up once they have surely ended (plan/nodes/leases.py)
         cluster = self.view.cluster
         since = min(status.since, self.now)
         after_s = patience_s(self.spec, cluster)
@@ -241,9 +256,12 @@ class ServiceContext:
 
     def _compare(self, old: ServiceSpec | None) -> Callable[[Task], bool]:
         """Which tasks of an older spec match the present one."""
-        if old is not None and asks_the_same(old, self.spec):
+        # A node decides whether a task needs a lease when it starts the task, so the flag only applies to a new task.
+        if old is None or old.at_most_one != self.spec.at_most_one:
+            return lambda task: False
+        if asks_the_same(old, self.spec):
             return lambda task: True
-        if old is not None and (old := asked_of_tasks(old)).ports == (new := asked_of_tasks(self.spec)).ports:
+        if (old := asked_of_tasks(old)).ports == (new := asked_of_tasks(self.spec)).ports:
             if evolve(old.task, placement=Placement()) == evolve(new.task, placement=Placement()):
                 return self._may_stay
             if without_credentials(old.task) == without_credentials(new.task):

@@ -16,7 +16,7 @@ from swarm.plan.volumes.placement import has_the_only_data
 
 def must_move(ctx: ServiceContext, task: Task) -> bool:
     """Whether the task has to leave its node."""
-    return is_sent_away(task) or ctx.place(task.node_id) is not NodeCondition.FINE
+    return is_sent_away(task) or ctx.place_of(task) is not NodeCondition.FINE
 
 
 def is_sent_away(task: Task) -> bool:
@@ -52,7 +52,7 @@ def replace_moving(
                     work.wait(task, f"{where}; keeps running: {error}")
         elif may_not_move(ctx, task) and not is_sent_away(task):
             stay(ctx, task, "replaced", work)
-        elif (is_alone := ctx.spec_of(task).at_most_one) and _goes_with_its_data(ctx, task):
+        elif (is_alone := ctx.spec_of(task).at_most_one or ctx.spec.at_most_one) and _goes_with_its_data(ctx, task):
             work.wait(task, f"{where}; runs on until its data are elsewhere")
         elif final is None or final is task:
             move(ctx, slot, task, work, at_once=is_alone or task.status.state < TaskState.RUNNING)
@@ -86,7 +86,7 @@ def move(ctx: ServiceContext, slot: Slot, task: Task, work: Repair, *, at_once: 
 
 def _goes_with_its_data(ctx: ServiceContext, task: Task) -> bool:
     """Whether a running task stays until the planner `moves` stops it, since only its node has its data."""
-    is_drained = ctx.place(task.node_id) is NodeCondition.DRAINED and not ctx.stops_stuck(task.node_id)
+    is_drained = ctx.place_of(task) is NodeCondition.DRAINED and not ctx.stops_stuck(task.node_id)
     return is_drained and task.status.state is TaskState.RUNNING and has_the_only_data(ctx.view, task)
 
 
@@ -107,9 +107,9 @@ def stay(ctx: ServiceContext, task: Task, what: str, work: Repair) -> None:
 
 def _cause(ctx: ServiceContext, task: Task) -> tuple[ReasonCode, str]:
     """Why the task has to leave its node."""
-    if is_sent_away(task) and task.reason is not None and ctx.place(task.node_id) is NodeCondition.FINE:
+    if is_sent_away(task) and task.reason is not None and ctx.place_of(task) is NodeCondition.FINE:
         return ReasonCode.SURPLUS, f"it {task.reason.text}"
     name = ctx.name_of(task.node_id)
-    if ctx.place(task.node_id) is NodeCondition.DRAINED:
+    if ctx.place_of(task) is NodeCondition.DRAINED:
         return ReasonCode.NODE_DRAINED, f"node {name} is being drained"
     return ReasonCode.NODE_DOWN, f"node {name} is lost"

@@ -41,7 +41,7 @@ def steady_task(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
         return None
     if only.reason is not None and only.reason.code in (ReasonCode.WAITING, ReasonCode.SURPLUS):
         return None
-    return only if ctx.is_well(only.node_id) else None
+    return only if ctx.is_well(only) else None
 
 
 def repair(ctx: ServiceContext, slot: Slot) -> Repair:
@@ -109,7 +109,7 @@ def restart(ctx: ServiceContext, slot: Slot, task: Task, work: Repair) -> bool:
         work.stop(task, ReasonCode.NOT_RESTARTED, f"{how} and is not restarted: {verdict.text}")
         work.given_up = work.given_up or task
         return False
-    at_once = lost or ctx.place(task.node_id) is NodeCondition.DRAINED
+    at_once = lost or ctx.place_of(task) is NodeCondition.DRAINED
     delay_s = 0.0 if at_once else delay_before_s(task, policy)
     text = f"replaces {short(task.id)}, which {how}"
     text += f"; starts after {delay_s:g} s" if delay_s else ""

@@ -24,6 +24,7 @@ from swarm.model.states import HALTED, UNDER_WAY, UpdateState
 from swarm.model.store.references import missing
 from swarm.model.store.view import StoreView
 from swarm.plan.networks.virtual import with_numbers
+from swarm.plan.services.automatic_failover import find_newly_unprotected_volume
 from swarm.plan.services.context import without_credentials
 
 
@@ -119,7 +120,9 @@ def can_return(view: StoreView, service: Service) -> bool:
     if status is None or status.state is not UpdateState.PAUSED or previous is None:
         return False
     before = view.revision(service.id, previous)
-    return before is not None and not missing(view, before.spec.task)
+    if before is None or missing(view, before.spec.task):
+        return False
+    return find_newly_unprotected_volume(view, service.id, as_scaled_since(view, service, before)) is None
 
 
 def is_job(spec: ServiceSpec) -> bool:

@@ -111,7 +111,7 @@ def holds_when_stopped(ctx: ServiceContext, task: Task) -> bool:
 
     This includes a task without a node, since the scheduler may be assigning one at this moment.
     """
-    return task.status.state <= TaskState.RUNNING and ctx.place(task.node_id) is not NodeCondition.LOST
+    return task.status.state <= TaskState.RUNNING and ctx.place_of(task) is not NodeCondition.LOST
 
 
 def stop(task: Task, reason: Reason, desired: TaskState = TaskState.SHUTDOWN) -> Advance:
@@ -149,7 +149,7 @@ def candidate(ctx: ServiceContext, number: int, tasks: Iterable[Task]) -> Candid
     tasks = tuple(tasks)
     standing = [task for task in tasks if task.is_live] or tasks[-1:]
     node = standing[0].node_id
-    steady = len(standing) == 1 and bool(node) and ctx.place(node) is NodeCondition.FINE
+    steady = len(standing) == 1 and bool(node) and ctx.place_of(standing[0]) is NodeCondition.FINE
     runs = any(task.is_up for task in standing)
     return Candidate(number, node, runs, steady, _claim_to_data(ctx, tasks, standing))
 

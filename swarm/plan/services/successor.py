@@ -12,6 +12,7 @@ from swarm.model.ids import Slot as Number
 from swarm.model.objects import NEVER, Task
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.states import Origin, TaskState
+from swarm.plan.nodes.leases import strictest_spec
 from swarm.plan.services.context import ServiceContext, because
 from swarm.plan.services.keys import tasks_of
 from swarm.plan.services.restart import old_task_timeout_s
@@ -62,7 +63,9 @@ def new_task(
     if start_after > now:
         ctx.draft.wake_at(slot.key, start_after)
     elif held:
-        ctx.draft.wake_at(slot.key, Instant(now + max(old_task_timeout_s(ctx.view.spec_of(task)) for task in held)))
+        ctx.draft.wake_at(
+            slot.key, Instant(now + max(old_task_timeout_s(strictest_spec(ctx.view, task)) for task in held))
+        )
     # The tasks of a node's slot are sorted by this time, so a leader with a faster clock must not have the newest.
     before = tasks_of(ctx.view, service.id, slot.id) if slot.node else ()
     task = Task(
@@ -91,7 +94,7 @@ def promote(ctx: ServiceContext, slot: Slot, task: Task, work: Repair) -> None:
     overdue_at = NEVER
     for other in (*slot.tasks, *slot.leaving):
         if is_held(ctx, other):
-            overdue_at = max(overdue_at, Instant(task.created_at + old_task_timeout_s(ctx.view.spec_of(other))))
+            overdue_at = max(overdue_at, Instant(task.created_at + old_task_timeout_s(strictest_spec(ctx.view, other))))
             wake_at_loss(ctx, slot, other)
     if overdue_at > ctx.now:
         ctx.draft.wake_at(slot.key, overdue_at)
@@ -101,7 +104,7 @@ def promote(ctx: ServiceContext, slot: Slot, task: Task, work: Repair) -> None:
 
 def wake_at_loss(ctx: ServiceContext, slot: Slot, task: Task) -> None:
     """Examine the slot again when the task's node will count as lost."""
-    if (loss := ctx.next_loss(task.node_id)) is not None:
+    if (loss := ctx.next_loss(task)) is not None:
         ctx.draft.wake_at(slot.key, loss)
 
 

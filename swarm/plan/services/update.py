@@ -23,6 +23,7 @@ from swarm.model.reasons import ReasonCode
 from swarm.model.specs import UpdateConfig
 from swarm.model.states import HALTED, UNDER_WAY, FailureAction, Origin, TaskState, UpdateOrder, UpdateState
 from swarm.model.store.references import missing
+from swarm.plan.services.automatic_failover import describe_conflict, find_newly_unprotected_volume
 from swarm.plan.services.context import ServiceContext, because, short
 from swarm.plan.services.keys import SlotId
 from swarm.plan.services.repair import best_of, steady_task
@@ -241,11 +242,15 @@ def _react(ctx: ServiceContext, status: UpdateStatus, culprit: Task, action: Fai
         previous = ctx.service.previous
         target = ctx.view.revision(ctx.service.id, previous) if previous is not None else None
         gone = [] if target is None else missing(ctx.view, target.spec.task)
-        if target is not None and not gone:
+        if target is None or gone:
+            what += "; there is no earlier revision to return to"
+            what += f": {gone[0].text} was removed" if gone else ""
+        elif volume := find_newly_unprotected_volume(
+            ctx.view, ctx.service.id, as_scaled_since(ctx.view, ctx.service, target)
+        ):
+            what += f"; cannot roll back to revision {target.number}: {describe_conflict(target.spec, volume)}"
+        else:
             return _roll_back(ctx, target, what)
-        what += "; there is no earlier revision to return to"
-        if gone:
-            what += f": {gone[0].text} was removed"
     paused = evolve(
         status,
         state=UpdateState.ROLLBACK_PAUSED if back else UpdateState.PAUSED,

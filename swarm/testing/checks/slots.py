@@ -123,8 +123,10 @@ class SlotRules:
 
     def _may_meet(self, store: Store, service: Service, task: Task, other: Task) -> bool:
         """Whether a task may run beside another one in its slot: the documented exceptions."""
-        if any(one is not None and one.at_most_one for one in (store.spec_of(task), store.spec_of(other))):
-            return False
+        unleased = [one for one in (task, other) if (spec := store.spec_of(one)) is None or not spec.at_most_one]
+        if len(unleased) < 2:
+            # A task that started before `at_most_one` was set has no lease, so it keeps running on a lost node.
+            return any(one.id in self._left for one in unleased)
         if task.id in self._left or other.id in self._left:
             return True
         if other.job_iteration != task.job_iteration:

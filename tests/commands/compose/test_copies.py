@@ -54,3 +54,10 @@ def test_a_service_that_starts_from_a_copy_by_itself_never_runs_twice() -> None:
         stack_of(text)
     stack = stack_of(text.replace("image: x", "image: x, x-at-most-one: true"))
     assert stack.copies == (SetCopies("s_data", 1, on_loss=OnLoss.COPY, may_create=True),)
+
+
+def test_automatic_failover_is_turned_off_before_services_lose_at_most_one() -> None:
+    stack = stack_of(db("{x-copies: {on_loss: wait}}"))
+    stored = Volume("s_data", copies=Copies(CopyRule(1, 300, OnLoss.COPY)))
+    present = Present((), (), (), (VolumeView(stored),))
+    assert [step.kind for step in steps(stack, present, (), False) if step.kind != "network"] == ["volume", "service"]

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
+from swarm.actors.control.node_requests import fence_node, remove_node
+from swarm.docker_api.fields.service import read_service, show_service
 from swarm.model.ids import Instant, NodeId
-from swarm.model.states import Availability, NodeState, TaskState
+from swarm.model.objects import Task
+from swarm.model.specs import ContainerSpec, Placement, Replicated, ServiceSpec
+from swarm.model.states import Availability, NodeState, TaskState, UpdateState
 from swarm.plan.nodes.leases import CLOCKS, KILL_S, LEASE_S, SUCCESSOR_AFTER_S, Leases, may_run_on
-from tests.plan.world import World, spec
+from swarm.runtime.errors import SwarmError
+from tests.plan.world import CountingIds, World, preview, spec
 
 ONCE = evolve(spec("db"), at_most_one=True)
 NODE = NodeId("n1")
@@ -94,3 +101,123 @@ def test_a_node_that_may_run_such_a_task_is_not_removed(world: World) -> None:
     assert may_run_on(world.store, away, Instant(world.now + SUCCESSOR_AFTER_S - 1))
     assert may_run_on(world.store, away, Instant(world.now - 1)), "the clock of the leader before was ahead"
     assert not may_run_on(world.store, away, Instant(world.now + SUCCESSOR_AFTER_S + 1))
+
+
+PLAIN = spec("db")
+
+
+def start_service(declared: ServiceSpec) -> World:
+    world = World("n1 n2")
+    world.create(declared)
+    world.run()
+    return world
+
+
+def get_leased(world: World) -> list[bool]:
+    """Return for each running task whether its own revision gives it a lease."""
+    return [world.store.spec_of(task).at_most_one for task in world.running("db")]
+
+
+def with_password(declared: ServiceSpec, password: str) -> ServiceSpec:
+    return evolve(declared, task=evolve(declared.task, runtime=ContainerSpec("db", registry_auth=password)))
+
+
+@pytest.mark.parametrize("flag", [True, False])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (PLAIN, PLAIN),
+        (PLAIN, spec("db", placement=Placement(("node.role==worker",)))),
+        (with_password(PLAIN, "old"), with_password(PLAIN, "new")),
+    ],
+    ids=["alone", "with a constraint", "with a password"],
+)
+def test_changing_the_flag_replaces_running_tasks(before: ServiceSpec, after: ServiceSpec, flag: bool) -> None:
+    world = start_service(evolve(before, at_most_one=not flag))
+    world.declare(evolve(after, at_most_one=flag))
+    world.run()
+    assert get_leased(world) == [flag]
+    world.pass_time(60)
+    world.roll_back("db")
+    world.run()
+    assert get_leased(world) == [not flag]
+
+
+def test_plan_shows_that_the_flag_replaces_tasks() -> None:
+    world = start_service(PLAIN)
+    assert [step.verb for step in preview(world.store, ONCE, world.now, CountingIds("p"))] in (
+        ["stop", "start"],
+        ["move"],
+    )
+
+
+def pause_update(before: ServiceSpec, *, flag: bool) -> tuple[World, Task]:
+    """Change the flag of a service with two replicas in an update that fails. Return the task that it did not reach."""
+    world = start_service(evolve(before, mode=Replicated(2)))
+    world.broken.add("2")
+    world.declare(evolve(spec("db", 2, version="2"), at_most_one=flag))
+    world.run()
+    assert world.update_state("db") is UpdateState.PAUSED
+    world.broken.clear()
+    world.pass_time(60)
+    (old,) = [task for task in world.running("db") if task.revision == 1]
+    return world, old
+
+
+def lose_node(world: World, task: Task) -> None:
+    world.silent.add(task.node_id)
+    world.set_node(task.node_id, state=NodeState.DOWN)
+    world.run()
+
+
+def test_task_without_a_lease_fails_over_although_its_service_has_the_flag() -> None:
+    world, old = pause_update(PLAIN, flag=True)
+    lose_node(world, old)
+    assert [task.revision for task in world.running("db") if task.slot == old.slot and task.is_live] == [2]
+
+
+def test_task_with_a_lease_is_awaited_although_its_service_lost_the_flag() -> None:
+    world, old = pause_update(ONCE, flag=False)
+    lose_node(world, old)
+    world.pass_time(3600)
+    assert [task.id for task in world.live("db") if task.slot == old.slot] == [old.id]
+
+
+def test_drain_stops_a_task_without_a_lease_before_its_leased_successor_starts() -> None:
+    world, old = pause_update(PLAIN, flag=True)
+    world.stubborn.add(old.id)
+    world.set_node(old.node_id, availability=Availability.DRAIN)
+    world.run()
+    world.pass_time(3600)
+    assert [task.desired for task in world.live("db") if task.slot == old.slot] == [TaskState.READY]
+
+
+def test_first_leased_task_waits_for_a_predecessor_that_does_not_stop() -> None:
+    world = start_service(PLAIN)
+    (old,) = world.tasks("db")
+    world.stubborn.add(old.id)
+    world.declare(ONCE)
+    world.run()
+    world.pass_time(3600)
+    assert [task.desired for task in world.tasks("db")] == [TaskState.SHUTDOWN, TaskState.READY]
+    lose_node(world, old)
+    world.pass_time(1)
+    assert world.live("db")[0].desired is TaskState.RUNNING
+
+
+def test_node_with_an_unleased_task_of_a_flagged_service_must_be_fenced_before_removal() -> None:
+    world, old = pause_update(PLAIN, flag=True)
+    lose_node(world, old)
+    world.pass_time(3600)
+    with pytest.raises(SwarmError, match=r"no lease.*: db") as refused:
+        remove_node(world.store, old.node_id, True, world.now, member=False)
+    assert f"swarm node fence {old.node_id}" in refused.value.details["hint"]
+    world.commit(*fence_node(world.store, old.node_id, world.now)[1])
+    world.commit(*remove_node(world.store, old.node_id, True, world.now, member=False)[1])
+    assert world.store.node(old.node_id) is None
+
+
+def test_update_through_the_docker_api_keeps_the_flag() -> None:
+    """Docker's JSON has no such field, so a client sends the spec back without it."""
+    stored, names = with_password(ONCE, ""), Mock()
+    assert read_service(show_service(stored, names), stored, names).at_most_one

@@ -39,6 +39,11 @@ from swarm.plan.order.circle import circle_with
 from swarm.plan.runs.planner import run_by_hand
 from swarm.plan.schedule.filters import fixed_failure
 from swarm.plan.schedule.need import need_of
+from swarm.plan.services.automatic_failover import (
+    describe_conflict,
+    find_newly_unprotected_volume,
+    find_unprotected_volumes,
+)
 from swarm.plan.services.revise import as_scaled_since, is_job, next_revision, revise
 from swarm.plan.volumes.scaling import scale_up_warnings
 from swarm.ports.system.cgroups import GroupLimits
@@ -65,7 +70,32 @@ def check_spec(view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = 
         raise SwarmError(ErrorCode.INVALID, "; ".join(wrong))
     check_circle(view, spec)
     found = (*_warnings(view, spec), *_unspread(spec), *unpublished_ports(view, spec), *_held_ports(view, spec))
-    return (*found, *order_warnings(view, spec), *scale_up_warnings(view, spec))
+    return (
+        *found,
+        *order_warnings(view, spec),
+        *_warn_of_unprotected_volumes(view, spec),
+        *scale_up_warnings(view, spec),
+    )
+
+
+def check_automatic_failover(view: StoreView, id: ServiceId, spec: ServiceSpec) -> None:
+    """Refuse a spec that would use a volume with `--on-loss copy` without `--at-most-one`."""
+    volume = find_newly_unprotected_volume(view, id, spec)
+    if volume is not None:
+        hint = _suggest_protection(spec, volume)
+        raise SwarmError(ErrorCode.PRECONDITION, describe_conflict(spec, volume), {"hint": hint})
+
+
+def _warn_of_unprotected_volumes(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Warn of conflicts that already exist, which `check_automatic_failover` tolerates."""
+    service = view.service_named(spec.name)
+    for volume in find_unprotected_volumes(view, service.id, spec) if service is not None else ():
+        yield f"{describe_conflict(spec, volume)}; {_suggest_protection(spec, volume)}"
+
+
+def _suggest_protection(spec: ServiceSpec, volume: str) -> str:
+    turn_off = f"turn automatic failover off first: swarm volume update {volume} --on-loss wait"
+    return f"a job cannot have --at-most-one; {turn_off}" if is_job(spec) else f"use --at-most-one, or {turn_off}"
 
 
 def _held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
@@ -140,6 +170,7 @@ def create_service(
             {"hint": f"swarm svc update {spec.name} changes it, swarm svc rm {spec.name} removes it"},
         )
     id = ServiceId(ids.new())
+    check_automatic_failover(view, id, spec)
     service = Service(
         id=id,
         spec=spec,
@@ -175,6 +206,7 @@ def update_service(
         raise SwarmError(ErrorCode.INVALID, f"the mode of service {spec.name} cannot change; create another service")
     if type(service.spec.task.runtime) is not type(spec.task.runtime):
         raise SwarmError(ErrorCode.INVALID, f"the runtime of service {spec.name} cannot change; create another service")
+    check_automatic_failover(view, service.id, spec)
     check_room(view, with_numbers(view, evolve(service, spec=spec)))
     note = with_message(", ".join(changed_fields(service.spec, spec)) or "no change", message)
     return revise(view, service, spec, now, author=author, note=note)
@@ -208,6 +240,7 @@ def rollback_service(
     who = f"revision {number} of service {service.spec.name}"
     spec = with_ports(view, with_networks(view, with_versions(view, spec, who), who), service.id)
     check_circle(view, spec)
+    check_automatic_failover(view, service.id, spec)
     group = next_revision(view, service, spec, now, author=author, note=note, status=status, previous=service.revision)
     return service.id, group
 
