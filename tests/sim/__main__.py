@@ -17,8 +17,7 @@ from tests.sim.storm.features.catalog import FEATURES, NONE, RANDOM, select_feat
 def main() -> int:
     """The exit code is 1 when a seed failed."""
     arguments = parse(sys.argv[1:])
-    features = arguments.features or (NONE if arguments.plant else RANDOM)
-    setting = Setting(*arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle, features)
+    setting = setting_of(arguments)
     if arguments.plant:
         seeds = seeds_of(arguments.seed, arguments.seeds or plants.SEEDS_MAX)
         return plants.find_all(arguments.plant, setting, seeds, arguments.jobs)
@@ -37,6 +36,14 @@ def main() -> int:
     totals = run_seeds(setting, seeds, arguments.jobs, tell)
     print("\n".join(totals.lines(time.monotonic() - began)))
     return 1 if totals.failed else 0
+
+
+def setting_of(arguments: argparse.Namespace) -> Setting:
+    """Return the setting that the command line asks for."""
+    features = arguments.features or (NONE if arguments.plant else RANDOM)
+    return Setting(
+        *arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle, features, arguments.brief
+    )
 
 
 def parse(words: Sequence[str]) -> argparse.Namespace:
@@ -67,6 +74,7 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         metavar="NAME,...",
         help=f"random (a subset for each seed; the default), none (the default with --plant), all, {', '.join(FEATURES)}",
     )
+    parser.add_argument("--brief", action="store_true", help="cheaper stories, which end once the cluster has healed")
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")
     parser.add_argument(
         "--plant",

@@ -44,6 +44,7 @@ class Setting:
     level: str = Level.FRAMES.value
     idle: bool = False
     features: str = NONE
+    is_brief: bool = False
 
     async def rest(self, world: World) -> None:
         """A story in which nothing happens."""
@@ -57,7 +58,7 @@ class Setting:
         """One seed's story, or its first seconds: a random one, unless another is given or nothing is to happen."""
         if self.idle:
             story = self.rest
-        whole = story or Storm(self.managers, self.workers, self.minutes, self.features)
+        whole = story or Storm(self.managers, self.workers, self.minutes, self.features, self.is_brief)
 
         async def part(world: World) -> None:
             with trio.move_on_after(until_s):
@@ -81,6 +82,7 @@ class Setting:
         nodes = f"{self.managers},{self.workers}"
         command = f"python -m tests.sim {shlex.quote(seed)} --nodes {nodes} --minutes {self.minutes:g}"
         command += " --idle" if self.idle else f" --features {','.join(select_features(self.features, seed)) or NONE}"
+        command += " --brief" if self.is_brief else ""
         return command if self.level == Level.FRAMES.value else f"{command} --level {self.level}"
 
     def failure(self, outcome: Outcome) -> str:

@@ -107,6 +107,8 @@ def service_problem(store: Store, service: Service, excuses: Collection[Excuse] 
 
 
 def _job_problem(store: Store, service: Service, waiting: list[Task], under_way: int, places: set[NodeId]) -> str:
+    if service.spec.schedule is not None and not service.last_execution:
+        return f"{under_way} tasks are under way before the first run" if under_way else ""
     completed = [
         task
         for task in store.tasks_of_service(service.id)

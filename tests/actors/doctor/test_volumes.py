@@ -14,7 +14,8 @@ from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.driver_volumes import CreateDriverVolume
 from tests.actors.doctor.test_doctor import examine
-from tests.sim.plants.drivers import DRIVER, Storage, database
+from tests.sim.csi_storage import DRIVER
+from tests.sim.plants.drivers import Storage, database
 
 
 class Refusing(Storage):

@@ -108,6 +108,8 @@ class Storm:
     minutes: float = 3.0
     features: str = NONE
     """The argument of `select_features`."""
+    is_brief: bool = False
+    """Spend the CPU time on the features: run one client instead of three, and end as soon as the cluster has converged."""
     story: Story = field(init=False)
     registers: Registers = field(factory=Registers)
     files: Files = field(default=Factory(lambda self: Files(self.registers), takes_self=True))
@@ -160,16 +162,21 @@ class Storm:
             await world.ask(manager(world), CreateService(poison.poisonous("orchestrator", POISON_MAX + 1, replicas=0)))
             await world.converge(CONVERGE_S)
             nursery.cancel_scope.cancel()
+        if not self.is_brief:
+            await self._use_healed_cluster(world)
+        self.registers.judge(world)
+        for feature in features:
+            await feature.check()
+
+    async def _use_healed_cluster(self, world: World) -> None:
+        """Check that the healed cluster still creates and updates services, drains a node and survives the loss of one."""
         await self._declare_more(world)
         await self._change_all(world)
         await self._drain_one(world)
         await self._lose_one(world)
         await self._heal_features()  # the lost machine may have been replaced
         await world.converge(CONVERGE_S)
-        self.registers.judge(world)
         self.files.judge(world)
-        for feature in features:
-            await feature.check()
 
     def _equip(self, machine: SimMachine) -> None:
         for feature in self.story.features:
@@ -240,9 +247,9 @@ class Storm:
         """What has healed is still of use: every service is changed once more, and whoever waits for it is told how it went."""
         await self.files.rotate_all(world)
         for view in await world.ask(manager(world), ListServices()):
-            mode = view.service.spec.mode
+            mode, bounds = view.service.spec.mode, view.service.spec.autoscale
             if isinstance(mode, Replicated):
-                mode = Replicated(max(0, mode.replicas - 1))
+                mode = Replicated(max(bounds.replicas_min if bounds else 0, mode.replicas - 1))
             while True:
                 service = (await world.ask(manager(world), GetService(view.service.id))).service
                 task = evolve(service.spec.task, runtime=evolve(service.spec.task.runtime, command=("work", "at last")))
@@ -289,7 +296,7 @@ class Storm:
                 nursery.start_soon(self.files.pry, world)
                 if locking.is_drawn(world):
                     nursery.start_soon(locking.operate, world)
-                for number in range(CLIENTS):
+                for number in range(1 if self.is_brief else CLIENTS):
                     nursery.start_soon(self.registers.client, world, f"c{number}")
                 if self.story.features:
                     nursery.start_soon(self._run_feature_actions)

@@ -176,7 +176,7 @@ class Feature:
     async def heal(self) -> None:
         """Do what an operator must do for the cluster to converge. All machines are up and active by now.
 
-        Called again near the end, after one node was drained and a worker was lost and perhaps replaced.
+        Unless the story is brief, called again after one node was drained and a worker was lost and perhaps replaced.
         """
 
     def excuses(self, task: Task) -> bool:

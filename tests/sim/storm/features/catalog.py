@@ -3,14 +3,44 @@
 from __future__ import annotations
 
 from tests.sim.storm.features.at_most_one import AtMostOne
+from tests.sim.storm.features.autoscaling import Autoscaling
+from tests.sim.storm.features.backups import Backups
 from tests.sim.storm.features.base import Draw, Feature
 from tests.sim.storm.features.containers import Containers
+from tests.sim.storm.features.credentials import Credentials
+from tests.sim.storm.features.csi import Csi
+from tests.sim.storm.features.images import Images
+from tests.sim.storm.features.inspection import Inspection
+from tests.sim.storm.features.maintenance import Drills, Fencing
+from tests.sim.storm.features.networks import Networks, Tunnels
+from tests.sim.storm.features.rebalancing import Rebalancing
+from tests.sim.storm.features.rollbacks import Rollbacks
+from tests.sim.storm.features.schedules import Schedules
+from tests.sim.storm.features.stacks import Stacks
+from tests.sim.storm.features.start_order import StartOrder
+from tests.sim.storm.features.users import Users
 
 FEATURES: dict[str, type[Feature]] = {
     feature.name: feature
     for feature in (
         Containers,
+        Stacks,
+        Users,
+        Networks,
+        Tunnels,
+        Images,
+        Schedules,
+        StartOrder,
+        Autoscaling,
         AtMostOne,
+        Csi,
+        Rollbacks,
+        Rebalancing,
+        Drills,
+        Fencing,
+        Backups,
+        Credentials,
+        Inspection,
     )
 }
 """In the order in which they configure a service."""

@@ -1,0 +1,140 @@
+"""A simulated storage system with a CSI plugin on every machine. It checks that one node at a time has a disk."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from swarm.csi.errors import CallError
+from swarm.executors.base import Workload
+from swarm.model.specs import Mount
+from swarm.model.states import MountType
+from swarm.ports.entropy import Entropy
+from swarm.ports.storage.volume_drivers import Place
+from swarm.testing.executor import SimulatedTask
+from swarm.testing.sim.machine import SimMachine
+from swarm.testing.sim.net import Life
+from swarm.testing.world import World
+
+DRIVER: Final = "disk"
+ROOT: Final = f"/volumes/{DRIVER}"
+
+
+class StorageSystem:
+    """The disks, the machines to which they are attached, and each machine's mounts."""
+
+    def __init__(self, world: World, entropy: Entropy) -> None:
+        self.world = world
+        self.entropy = entropy
+        self.attached: dict[str, set[str]] = {}
+        """Machine names by disk."""
+        self.mounted: dict[str, set[str]] = defaultdict(set)
+        """Directories by machine name."""
+        self.directories: dict[str, set[Place]] = defaultdict(set)
+        self.calls = 0
+        self.is_calm = False
+
+    def equip(self, machine: SimMachine) -> None:
+        """Install the plugin on a new machine, which has no mounts even if its name was used before."""
+        self.mounted.pop(machine.name, None)
+        self.directories.pop(machine.name, None)
+        machine.drivers = partial(Drivers, self, machine)
+
+    def tasks_using(self, machine: str, disk: str) -> list[SimulatedTask]:
+        """Return the running tasks of a machine that mount a disk."""
+        tasks = [task for task in self.world.nodes[machine].machine.tasks.tasks.values() if task.is_running]
+        return [task for task in tasks if any(disk in mount.source.split("/") for mount in _mounts(task.workload))]
+
+    def check_start(self, machine: str, workload: Workload) -> None:
+        """Check that a starting task's CSI volumes are mounted on its machine."""
+        for mount in _mounts(workload):
+            if mount.source not in self.mounted[machine]:
+                self.world.checkers.fail(f"a task starts on {machine} without its volume")
+
+    def do(self, machine: str, name: str, asked: Mapping[str, Any]) -> dict[str, Any]:
+        """The effect of a call."""
+        id, node = asked.get("volume_id") or asked.get("name", ""), asked.get("node_id", "")
+        fail = self.world.checkers.fail
+        match name:
+            case "CreateVolume":
+                self.attached.setdefault(id, set())
+                return {
+                    "volume": {"volume_id": id, "volume_context": {}, "capacity_bytes": 1, "accessible_topology": []}
+                }
+            case "ControllerPublishVolume":
+                if others := self.attached[id] - {node}:
+                    fail(f"{id} is attached to {node} while {others} have it")
+                self.attached[id].add(node)
+                return {"publish_context": {}}
+            case "ControllerUnpublishVolume":
+                if self.tasks_using(node, id):
+                    fail(f"{id} is detached from {node}, where a task uses it")
+                self.attached[id].discard(node)
+            case "NodePublishVolume":
+                if machine not in self.attached[id]:
+                    raise CallError("FAILED_PRECONDITION", "it is not attached")
+                self.mounted[machine].add(asked["target_path"])
+            case "NodeUnpublishVolume":
+                if self.tasks_using(machine, id):
+                    fail(f"{id} is unmounted on {machine}, where a task uses it")
+                self.mounted[machine].discard(asked["target_path"])
+        return {}
+
+
+class Drivers:
+    """`VolumeDrivers` of one life of a daemon. Calls are slow, refused, or lose their answers."""
+
+    def __init__(self, storage: StorageSystem, machine: SimMachine, life: Life) -> None:
+        self._storage = storage
+        self._machine = machine.name
+        self._life = life
+        self._directories = storage.directories[machine.name]
+
+    def names(self) -> Collection[str]:
+        return (DRIVER,)
+
+    async def ask(self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
+        await self._life.check()
+        name, entropy = method.rpartition("/")[2], self._storage.entropy
+        if name == "NodeGetInfo":
+            return {"node_id": self._machine, "max_volumes_per_node": 0}
+        if name.endswith("Capabilities"):
+            types = (1, 2) if name.startswith("Controller") else (1,)
+            return {"capabilities": [{"one": {"type": one}} for one in types]}
+        self._storage.calls += 1
+        fate = 9 if self._storage.is_calm else entropy.integer(0, 9)
+        if name == "CreateVolume" and not self._storage.attached:
+            fate = 2  # the first answer is lost
+        await trio.sleep(entropy.uniform(0, timeout_s if fate == 0 else 0.5))
+        if fate == 1:
+            raise CallError("RESOURCE_EXHAUSTED", "not now")
+        found = self._storage.do(self._machine, name, values)
+        await self._life.check()
+        if fate == 2:
+            raise CallError("DEADLINE_EXCEEDED", "no answer")
+        return found
+
+    def place(self, driver: str, handle: str) -> Place:
+        return Place(driver, handle, f"{ROOT}/{handle}")
+
+    def places(self) -> Collection[Place]:
+        return sorted(self._directories, key=lambda place: place.directory)
+
+    def make(self, place: Place) -> None:
+        self._directories.add(place)
+
+    def clear(self, place: Place) -> None:
+        self._directories.discard(place)
+
+    def mounted(self) -> Collection[str]:
+        return frozenset(self._storage.mounted[self._machine])
+
+
+def _mounts(workload: Workload) -> list[Mount]:
+    """Return a task's CSI mounts: those that the agent has resolved to a directory, and any that it has not."""
+    mounts = getattr(workload.spec.task.runtime, "mounts", ())
+    return [mount for mount in mounts if mount.type is MountType.CLUSTER or mount.source.startswith(ROOT)]

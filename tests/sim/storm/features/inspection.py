@@ -1,0 +1,53 @@
+"""Operators look at the cluster in every state: `why`, what-if, `doctor`, the listings, and `exec`. No actor may crash."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+
+from swarm.executors.programs import Program
+from swarm.runtime.message import Request
+from swarm.testing.faults import manager
+from swarm.wire.messages.control import ExplainService, ListRevisions, ListTasks
+from swarm.wire.messages.doctor import ExamineCluster
+from swarm.wire.messages.events import FollowEvents
+from swarm.wire.messages.foresight import Foresee
+from swarm.wire.messages.images import ListImages
+from swarm.wire.messages.networks import ListNetworks
+from swarm.wire.messages.overview import WatchCluster
+from swarm.wire.messages.programs import RunProgram
+from swarm.wire.messages.rebalance import PlanMoves
+from swarm.wire.messages.volumes import ListVolumes
+from tests.sim.storm.features.base import Action, Feature, actor_of
+
+WATCH_S = 3.0
+
+
+class Inspection(Feature):
+    name = "inspection"
+
+    def actions(self) -> Sequence[Action]:
+        return (self.read, self.read, self.watch, self.exec)
+
+    async def read(self) -> None:
+        name, node = self.pick_service().spec.name, self.pick_node().id
+        requests: list[Request[Any]] = [
+            ExplainService(name), ExplainService(name), ListRevisions(name), ListTasks(), Foresee(lost=(node,)),
+            Foresee(drained=(node,), added=1), PlanMoves(), ListImages(), ListNetworks(), ListVolumes(),
+        ]  # fmt: skip
+        await self.story.ask(self.draw.pick(requests))
+
+    async def watch(self) -> None:
+        await self._follow(self.draw.pick((ExamineCluster(), WatchCluster(), FollowEvents())))
+
+    async def exec(self) -> None:
+        await self._follow(RunProgram(self.pick_service().spec.name, Program(("true",)), self.draw.new()))
+
+    async def _follow(self, request: Any) -> None:
+        """Read a stream for a while, then press Ctrl-C."""
+        with trio.move_on_after(self.draw.uniform(0.0, WATCH_S)):
+            async with self.world.stream(manager(self.world), request, to=actor_of(request)) as inlet:
+                async for _ in inlet:
+                    pass

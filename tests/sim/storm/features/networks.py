@@ -1,0 +1,82 @@
+"""Overlay networks, service addresses and ingress ports. `World.converge` checks every node's names and packet tables."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from attrs import evolve
+
+from swarm.model.specs import NetworkUse, Port, ServiceSpec
+from swarm.model.states import EndpointMode, PublishMode
+from swarm.testing.faults import Act
+from swarm.testing.sim.machine import SimMachine
+from swarm.testing.tunnels import encrypt, tunnel_faults
+from swarm.wire.messages.control import RotateTunnelKeys
+from swarm.wire.messages.networks import CreateNetwork, RemoveNetworks
+from tests.sim.storm.features.base import Action, Feature
+from tests.sim.storm.features.containers import is_container
+
+NETWORKS = ("shop_front", "blog_back")
+
+
+class Networks(Feature):
+    name = "networks"
+    requires = ("containers",)
+
+    async def after_boot(self) -> None:
+        for name in NETWORKS:
+            await self._create(name)
+
+    def configure(self, spec: ServiceSpec) -> ServiceSpec:
+        if not is_container(spec):
+            return spec
+        names = [name for name in NETWORKS if self.draw.one_in(2) and self.store.networks.named(name) is not None]
+        ports = [port for port in spec.ports if port.mode is not PublishMode.INGRESS]
+        if not ports and self.draw.one_in(3):
+            ports.append(Port(80, mode=PublishMode.INGRESS))
+        return evolve(
+            spec,
+            task=evolve(spec.task, networks=tuple(map(NetworkUse, names))),
+            ports=tuple(ports),
+            endpoint_mode=self.draw.pick(list(EndpointMode)),
+        )
+
+    def actions(self) -> Sequence[Action]:
+        return (self.recreate,)
+
+    async def recreate(self) -> None:
+        """Remove a network, which is refused while it is in use, and create it again."""
+        name = self.draw.pick(NETWORKS)
+        if self.store.networks.named(name) is not None:
+            await self.story.ask(RemoveNetworks((name,)))
+        await self._create(name)
+
+    async def _create(self, name: str) -> None:
+        is_encrypted = self.story.feature(Tunnels) is not None
+        await self.story.ask(CreateNetwork(name, is_encrypted=is_encrypted, is_attachable=True))
+
+
+class Tunnels(Feature):
+    """The networks are encrypted. Keys are rotated, and handshakes get lost."""
+
+    name = "tunnels"
+    requires = ("networks",)
+
+    def before_boot(self) -> None:
+        # `encrypt` takes over `World.on_machine`, which the story needs for all features.
+        on_machine = self.world.on_machine
+        self._wire = encrypt(self.world)
+        self._add_devices, self.world.on_machine = self.world.on_machine, on_machine
+
+    def equip(self, machine: SimMachine) -> None:
+        self._add_devices(machine)
+
+    def actions(self) -> Sequence[Action]:
+        return (self.rotate_keys,)
+
+    async def rotate_keys(self) -> None:
+        """Run `swarm node rotate-keys` for one node or for all."""
+        await self.story.ask(RotateTunnelKeys(() if self.draw.one_in(2) else (self.pick_node().id,)))
+
+    def faults(self) -> Mapping[str, Act]:
+        return {"lose-messages": tunnel_faults(self._wire)["lose-messages"]}

@@ -1,0 +1,69 @@
+"""Jobs that run every minute, with each overlap policy, and runs that an operator starts. No due time starts two runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from attrs import evolve
+
+from swarm.model.events import Event
+from swarm.model.objects import Service
+from swarm.model.specs import Overlap, Schedule, ServiceSpec
+from swarm.plan.services.revise import is_job
+from swarm.testing.sim.machine import SimMachine
+from swarm.wire.messages.runs import StartRun
+from tests.sim.storm.features.base import Action, Feature
+
+EVERY_MINUTE = "* * * * *"
+
+
+class Schedules(Feature):
+    name = "schedules"
+
+    def before_boot(self) -> None:
+        self._started: set[tuple[str, float]] = set()
+        """The job and due time of each run that a schedule has started."""
+        # A world begins on the full minute, so in a short story nothing would become due during the faults.
+        self._clock_offset_s = self.draw.uniform(35.0, 55.0)
+        self.world.checkers.on_event.append(self._check_runs)
+
+    def equip(self, machine: SimMachine) -> None:
+        if not machine.runs:  # a replacement inherits the clock
+            machine.clock.skew_s = self._clock_offset_s
+
+    def configure(self, spec: ServiceSpec) -> ServiceSpec:
+        if not is_job(spec) or self.draw.one_in(4):
+            return evolve(spec, schedule=None)
+        overlap = self.draw.pick(list(Overlap))
+        return evolve(spec, schedule=Schedule(EVERY_MINUTE, overlap=overlap, is_paused=self.draw.one_in(6)))
+
+    def actions(self) -> Sequence[Action]:
+        return (self.start_run,)
+
+    async def start_run(self) -> None:
+        await self.story.ask(StartRun(self.pick_service(is_job).id))
+
+    def restored(self) -> None:
+        self._started.clear()  # the backup does not know the later runs
+
+    async def heal(self) -> None:
+        """Pause all schedules, since a cluster that starts a run every minute never comes to rest."""
+        for service in list(self.store.services()):
+            if service.spec.schedule is not None:
+                await self.story.retry(partial(self.story.update, service.spec.name, _pause))
+
+    def _check_runs(self, event: Event) -> None:
+        if not isinstance(event.after, Service):
+            return
+        known = {run.number for run in event.before.runs} if isinstance(event.before, Service) else set()
+        for run in event.after.runs:
+            if run.started_at and run.due_at and run.number not in known:
+                if (event.after.id, run.due_at) in self._started:
+                    self.world.checkers.fail(f"{event.after.spec.name} started a second run for {run.due_at:.0f}")
+                self._started.add((event.after.id, run.due_at))
+                self.world.checkers.probe("scheduled run started")
+
+
+def _pause(spec: ServiceSpec) -> ServiceSpec:
+    return evolve(spec, schedule=spec.schedule and evolve(spec.schedule, is_paused=True))

@@ -1,0 +1,72 @@
+"""Services that start `--after` others. No task starts while it waits, and none waits for a condition that is met."""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from swarm.executors.base import Workload
+from swarm.model.events import Event
+from swarm.model.objects import Service, Task
+from swarm.model.specs import Dependency, HealthCheck, Replicated, ReplicatedJob, ServiceSpec, StartCondition
+from swarm.model.states import TaskState
+from swarm.plan.services.revise import is_job
+from swarm.testing.executor import Script
+from tests.sim.storm import poison
+from tests.sim.storm.features.base import Feature
+from tests.sim.storm.features.containers import with_runtime
+
+HEALTH = HealthCheck(("CMD", "true"), interval_s=1.0)
+
+
+class StartOrder(Feature):
+    name = "start-order"
+
+    def before_boot(self) -> None:
+        self.world.checkers.on_event.append(self._check_start)
+
+    def configure(self, spec: ServiceSpec) -> ServiceSpec:
+        if not is_job(spec):
+            spec = with_runtime(spec, health=HEALTH if self.draw.one_in(2) else None)
+        others = [one for one in self.store.services() if one.spec.name != spec.name and not poison.is_poisonous(one)]
+        if not others or self.draw.one_in(2):
+            return evolve(spec, after=())
+        other = self.draw.pick(others).spec
+        conditions = [StartCondition.COMPLETED] if is_job(other) else [StartCondition.STARTED, StartCondition.HEALTHY]
+        needed = Dependency(
+            other.name, self.draw.pick(conditions), is_required=self.draw.one_in(2), is_followed=self.draw.one_in(4)
+        )
+        return evolve(spec, after=(needed,))
+
+    def script(self, workload: Workload, script: Script) -> Script:
+        return evolve(script, healthy_s=self.draw.uniform(0.0, 2.0))
+
+    def excuses(self, task: Task) -> bool:
+        spec = self.store.spec_of(task)
+        return bool(task.waits_for) and spec is not None and not self._may_start(spec)
+
+    def _may_start(self, spec: ServiceSpec, seen: frozenset[str] = frozenset()) -> bool:
+        """Return whether all of a service's conditions are met. Computed from the tasks, independently of the planner."""
+        return spec.name in seen or all(self._is_met(needed, seen | {spec.name}) for needed in spec.after)
+
+    def _is_met(self, needed: Dependency, seen: frozenset[str]) -> bool:
+        service = self.store.service_named(needed.service)
+        if service is None:
+            return not needed.is_required
+        if needed.condition is StartCondition.COMPLETED:
+            return self._has_completed(service) and self._may_start(service.spec, seen)
+        live = [task for task in self.store.tasks_of_service(service.id) if task.is_live]
+        wanted = service.spec.mode.replicas if isinstance(service.spec.mode, Replicated) else len(live)
+        running = sum(task.status.state is TaskState.RUNNING for task in live)
+        return running >= (1 if needed.condition is StartCondition.STARTED else max(1, wanted))
+
+    def _has_completed(self, job: Service) -> bool:
+        tasks = [task for task in self.store.tasks_of_service(job.id) if task.job_iteration == job.job_iteration]
+        done = [task for task in tasks if task.status.state is TaskState.COMPLETE]
+        if isinstance(job.spec.mode, ReplicatedJob):
+            return len({task.slot for task in done}) >= job.spec.mode.total_completions
+        return bool(done) and not any(task.is_live and task.status.state < TaskState.COMPLETE for task in tasks)
+
+    def _check_start(self, event: Event) -> None:
+        task = event.after
+        if isinstance(task, Task) and task.waits_for and TaskState.READY < task.status.state <= TaskState.COMPLETE:
+            self.world.checkers.fail(f"task {task.id} started while it waits for {task.waits_for}")

@@ -1,0 +1,120 @@
+"""A deployer sends the operators' requests from a machine outside the cluster, while admins change and revoke the login.
+
+A request that the deployer may not send is repeated by an admin, so the rest of the story is not starved. The deployer must
+never change a service outside of their stacks, and must not be answered once removed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
+from swarm.ca.credentials import Credentials
+from swarm.model.events import Event
+from swarm.model.objects import Cluster, Revision
+from swarm.model.people import MARK, Access
+from swarm.ports.entropy import SeededEntropy
+from swarm.ports.network.net import DialError
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.message import Request
+from swarm.testing.executor import SimulatedMachine
+from swarm.testing.faults import manager
+from swarm.testing.sim.machine import SimClock, SimMachine
+from swarm.testing.sim.ports import SimPorts
+from swarm.wire.messages.people import LogIn, RemovePeople, RenewLogin, WritePerson
+from swarm.wire.routing.links import open_links
+from tests.sim.intruder import Deaf
+from tests.sim.storm.features.base import Action, Feature, actor_of
+from tests.sim.storm.features.stacks import STACKS
+from tests.sim.storm.files import NAMES
+
+USER = "anna"
+STACK = STACKS[0]
+OWNED = (STACK, *(name for _, name in NAMES))
+"""The stack, and the secrets and configs that its services use."""
+DIAL_S = 5.0
+ASK_S = 30.0
+
+
+class Users(Feature):
+    name = "users"
+    requires = ("stacks",)
+
+    def before_boot(self) -> None:
+        self._credentials: Credentials | None = None
+        self._user_changes = 0
+        self.world.checkers.on_event.append(self._check_author)
+
+    async def after_boot(self) -> None:
+        clock = self.world.nodes["m1"].machine.clock
+        clock = SimClock(clock.skew_s, clock.epoch_s)
+        self._laptop = SimMachine("laptop", SeededEntropy(f"laptop {self.world.seed}"), SimulatedMachine(), clock)
+        await self.log_in()
+        self.story.send = self._send
+
+    def actions(self) -> Sequence[Action]:
+        return (self.log_in, self.log_in, self.renew, self.remove)
+
+    async def log_in(self) -> None:
+        """Add or invite the user, perhaps revoking older logins, and log in with the token."""
+        invitation = await self.story.ask_as_admin(
+            WritePerson(
+                USER, Access.DEPLOYER, OWNED, self.draw.one_in(2), not self._exists(), revokes=self.draw.one_in(2)
+            )
+        )
+        key = new_key(self.draw.bytes(KEY_RANDOM_BYTES))
+        issued = await self.story.ask_as_admin(LogIn(invitation.token, make_request(key)))
+        self._credentials = Credentials(issued.pem, key, issued.root_pem)
+
+    async def renew(self) -> None:
+        assert self._credentials is not None, "the user logged in after the boot"
+        key = self._credentials.key_pem
+        issued = await self._ask_as_user(RenewLogin(make_request(key)))
+        self._credentials = Credentials(issued.pem, key, issued.root_pem)
+
+    async def remove(self) -> None:
+        await self.story.ask_as_admin(RemovePeople((USER,)))
+
+    async def _send(self, request: Request[Any]) -> Any:
+        if not self.story.is_calm and self.draw.one_in(2):
+            try:
+                return await self._ask_as_user(request)
+            except SwarmError as error:
+                if error.code is not ErrorCode.DENIED:
+                    raise
+        return await self.story.ask_as_admin(request)
+
+    async def _ask_as_user(self, request: Request[Any]) -> Any:
+        """Send a request with the user's certificate. A manager that cannot be reached with it counts as DENIED."""
+        existed, changes = self._exists(), self._user_changes
+        ports = SimPorts(self._laptop, self.world.network, self.world.level)
+        address = self.world.nodes[manager(self.world)].machine.address
+        failure: SwarmError | None = None
+        async with ports.open_net() as net, open_links(net, Deaf(), clock=ports.clock, entropy=ports.entropy) as links:
+            net.set_credentials(self._credentials)
+            # Raised outside of the block, whose nursery would wrap it in an exception group.
+            try:
+                link = await links.dial(address, timeout_s=DIAL_S)
+                answer = await link.ref(actor_of(request)).ask(request, timeout_s=ASK_S)
+            except DialError as error:
+                failure = SwarmError(ErrorCode.DENIED, str(error))
+            except SwarmError as error:
+                failure = error
+        if failure is not None:
+            raise failure
+        if not existed and changes == self._user_changes:
+            self.world.checkers.fail(f"{type(request).__name__} of {USER} was answered after the user was removed")
+        return answer
+
+    def _exists(self) -> bool:
+        return self.store.cluster is not None and any(person.name == USER for person in self.store.cluster.people)
+
+    def _check_author(self, event: Event) -> None:
+        before, after = event.before, event.after
+        if isinstance(before, Cluster) and isinstance(after, Cluster) and before.people != after.people:
+            self._user_changes += 1
+        if before is None and isinstance(after, Revision) and after.author == f"{MARK}{USER}":
+            self.world.checkers.probe("deployed by a user")
+            if not after.spec.name.startswith(f"{STACK}_"):
+                self.world.checkers.fail(f"{USER} changed {after.spec.name}, which is not in stack {STACK}")
