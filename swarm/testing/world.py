@@ -119,7 +119,11 @@ class World:
 
     def _locked(self, node: SimNode) -> None:
         """Have somebody open a manager that waits for its key."""
-        self._context.copy().run(self._nursery.start_soon, self.key_keepers.open, node)
+        self.start_soon(self.key_keepers.open, node)
+
+    def start_soon(self, work: Callable[..., Awaitable[object]], *arguments: object) -> None:
+        """Run a task that belongs to no daemon until the story ends."""
+        self._context.copy().run(self._nursery.start_soon, work, *arguments)
 
     def _machine(self, name: str, entropy: SeededEntropy, clock: SimClock, generic: tuple[str, ...]) -> SimMachine:
         def placed(task_id: TaskId, files: Mapping[str, bytes]) -> None:

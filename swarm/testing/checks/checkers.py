@@ -65,6 +65,10 @@ class Checkers:
     latest_clock: Callable[[], float] = field(default=lambda: 0.0)
     """The wall clock that is furthest ahead."""
     on_event: list[Callable[[Event], None]] = field(factory=list)
+    on_message: list[Callable[[object], None]] = field(factory=list, kw_only=True)
+    """Called with each message of a peer or an operator that has reached an actor."""
+    on_restore: list[Callable[[int], None]] = field(factory=list, kw_only=True)
+    """Called with the index of a backup once `store` has been replaced by it."""
     senders: Senders = field(factory=Senders)
     raft: RaftRules = field(factory=RaftRules)
     slots: SlotRules = field(default=Factory(lambda self: SlotRules(self.latest_clock), takes_self=True))
@@ -119,6 +123,8 @@ class Checkers:
         objection = self.senders.objection(message, caller, "" if cluster is None else cluster.id)
         if objection:
             self.fail(f"{host} {actor}: {objection}")
+        for listener in self.on_message:
+            listener(message)
 
     # --- the store -------------------------------------------------------------------------------------------------
     def proposals(self, host: str, under_way: Sequence[Any]) -> None:
@@ -331,6 +337,8 @@ class Checkers:
         self.slots.restored(self.store)
         self.files.restored(self.store)
         self._touched = {self.store.version: list(self.store.dump())}
+        for listener in self.on_restore:
+            listener(index)
 
     def _as_of(self, index: int) -> Objects:
         """Every object as it was after the entry at `index`."""

@@ -123,12 +123,12 @@ class Storm:
         with limits.drawn(world), poison.bugs():
             await self._tell(world)
 
-    async def _tell(self, world: World) -> None:
+    async def _boot(self, world: World) -> bool:
+        """Install the features and form the cluster. Return whether it has formed."""
         world.script = lambda workload: self._script(world, workload)
         world.generic = MACHINE
         world.on_machine = self._equip
-        features = self.story.features
-        for feature in features:
+        for feature in self.story.features:
             feature.before_boot()
             world.checkers.excuses.append(feature.excuses)
         with trio.move_on_after(120.0) as booting:
@@ -136,7 +136,12 @@ class Storm:
         if booting.cancelled_caught:
             waiting = {node.name: node.waiting for node in world.nodes.values() if not node.ready.is_set()}
             world.checkers.fail(f"the cluster did not form within 120 s: {waiting}")
+        return not booting.cancelled_caught
+
+    async def _tell(self, world: World) -> None:
+        if not await self._boot(world):
             return
+        features = self.story.features
         await world.compact_often(max(SNAPSHOT_INTERVAL, len(world.nodes)), KEPT_ENTRIES)
         await self.files.begin(world)
         for feature in features:
