@@ -1,0 +1,184 @@
+"""A node's decisions about the directories of its volumes, and the format of their markers. Pure.
+
+Every rule serves one invariant: data is deleted only if it provably exists elsewhere. When in doubt, it is set aside.
+`ports/storage/volume_procedures.py` applies the rules. The transfer process imports this module, so it must stay light.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+from enum import Enum, auto
+from typing import Any
+
+from attrs import asdict, frozen
+
+from swarm.model.ids import Instant
+from swarm.model.volume_markers import DirectoryRole, Generation, Marker
+
+MARKER_VERSION = 1
+_STORED_ROLES = (DirectoryRole.PRIMARY, DirectoryRole.REPLICA, DirectoryRole.INCOMING, DirectoryRole.SUPERSEDED)
+_SET_ASIDE_NAME = re.compile(r"(.+)\.lost-\d{4}-\d\d-\d\d(?:-\d+)?")
+
+
+@frozen
+class StoredMarker:
+    """The content of a marker file: the marker, and what only this node needs to know."""
+
+    marker: Marker
+    origin: str = ""
+    """For data that was set aside, the name of the volume that it came from."""
+    sequence: int = 0
+    """Orders the replicas of one volume on this node. Their timestamps cannot, because a clock may be set back."""
+    is_protected: bool = False
+    """Whether the data may have writes that its generation does not account for. It is never deleted automatically."""
+
+    @property
+    def token(self) -> str:
+        """The token of the marker's generation; empty if it has none."""
+        return "" if self.marker.generation is None else self.marker.generation.token
+
+
+def encode_generation(generation: Generation | None) -> dict[str, Any] | None:
+    """Return a generation as JSON values."""
+    return None if generation is None else asdict(generation)
+
+
+def decode_generation(fields: Mapping[str, Any] | None) -> Generation | None:
+    """Reverse `encode_generation`."""
+    if fields is None:
+        return None
+    ancestors, includes = (tuple(map(str, fields[name])) for name in ("ancestors", "includes"))
+    return Generation(str(fields["volume_id"]), int(fields["number"]), str(fields["token"]), ancestors, includes)
+
+
+def encode_marker(stored: StoredMarker) -> str:
+    """Return the text of a marker file."""
+    fields = asdict(stored)
+    return json.dumps({"version": MARKER_VERSION, **fields.pop("marker"), **fields}) + "\n"
+
+
+def decode_marker(text: str) -> StoredMarker:
+    """Parse a marker file. One that is damaged, or of an unknown version, is read as protected SUPERSEDED data."""
+    try:
+        fields = json.loads(text)
+        role, generation = DirectoryRole(fields["role"]), decode_generation(fields["generation"])
+        is_complete = generation is not None or role is not DirectoryRole.PRIMARY
+        if fields["version"] == MARKER_VERSION and role in _STORED_ROLES and is_complete:
+            snapshot_at = Instant(float(fields["snapshot_at"]))
+            marker = Marker(role, generation, str(fields["successor"]), str(fields["snapshot"]), snapshot_at)
+            return StoredMarker(marker, str(fields["origin"]), int(fields["sequence"]), bool(fields["is_protected"]))
+    except (ValueError, KeyError, TypeError, OverflowError):
+        pass
+    return StoredMarker(Marker(DirectoryRole.SUPERSEDED), is_protected=True)
+
+
+def parse_set_aside_name(volume: str) -> str:
+    """Return NAME for a volume called `NAME.lost-DATE[-N]`, and an empty string for any other."""
+    match = _SET_ASIDE_NAME.fullmatch(volume)
+    return match[1] if match else ""
+
+
+class Displacement(Enum):
+    """What happens to the mounted path when other data takes its place."""
+
+    DELETE = auto()
+    DELETE_IF_UNCHANGED = auto()
+    """Delete it unless it was written to after its marker; in that case set it aside."""
+    SET_ASIDE = auto()
+    REFUSE = auto()
+
+
+def decide_displacement(old: StoredMarker | None, new: Marker, *, is_empty: bool) -> Displacement:
+    """Decide what happens to the mounted path, whose marker is `old`, when the data that `new` describes arrives."""
+    if old is not None and old.marker.role is DirectoryRole.PRIMARY:
+        assert old.marker.generation is not None, "a primary has a generation"
+        # Data without a generation cannot prove that it is the newer of the two.
+        if new.generation is None or is_same_or_newer(old.marker.generation, new.generation.token):
+            return Displacement.REFUSE
+        return Displacement.DELETE if is_empty else Displacement.SET_ASIDE
+    if is_empty:
+        return Displacement.DELETE
+    if old is None or old.is_protected or not _is_included(old.marker, new):
+        return Displacement.SET_ASIDE
+    return Displacement.DELETE_IF_UNCHANGED
+
+
+def is_same_or_newer(generation: Generation | None, token: str) -> bool:
+    """Return whether a generation has this token, or has replaced the one that has it."""
+    return generation is not None and (generation.token == token or token in generation.ancestors)
+
+
+def _is_included(old: Marker, new: Marker) -> bool:
+    """Return whether the new data has every write that SUPERSEDED or INCOMING data had when it was marked."""
+    if old.role is DirectoryRole.INCOMING and not new.snapshot and old.successor and old.successor == new.successor:
+        return True  # the same move repeats its last pass
+    if new.generation is None:
+        return False
+    if old.role is DirectoryRole.SUPERSEDED and old.successor in (new.generation.token, *new.generation.includes):
+        return True  # the successor began with all of it
+    if new.snapshot and old.generation is not None and old.generation.token == new.generation.token:
+        return False  # a snapshot lacks the later writes of its own generation
+    return new.generation.has_all_writes_of(old.generation, old.snapshot)
+
+
+def matches_promotion(stored: StoredMarker | None, token: str) -> bool:
+    """Return whether a directory is the one that a promotion names. An empty token names data without a generation."""
+    if stored is None:
+        return not token
+    return token == stored.token or (bool(token) and token == stored.marker.successor)
+
+
+@frozen
+class Rotation:
+    """The snapshot ids of the replicas that must make way."""
+
+    deleted: tuple[str, ...]
+    set_aside: tuple[str, ...]
+
+
+def plan_rotation(
+    replicas: Sequence[StoredMarker], source: Generation | None, base: str, *, keeps_generations: bool
+) -> Rotation:
+    """Decide which of `replicas` (oldest first) make way for a new replica of `source`.
+
+    One stays as the previous replica: `base`, which the store counts on until it hears of the new one, or else the newest one
+    that the source includes.
+    """
+
+    def is_included(replica: StoredMarker) -> bool:
+        if replica.is_protected:
+            return False
+        if source is not None and source.has_all_writes_of(replica.marker.generation, replica.marker.snapshot):
+            return True
+        # Without a generation, only the store's record of an earlier round connects the replica with the source.
+        return replica.marker.generation is None and (bool(base) or not keeps_generations)
+
+    included = [replica.marker.snapshot for replica in replicas if is_included(replica)]
+    has_base = any(replica.marker.snapshot == base for replica in replicas)
+    previous = base if has_base else next(reversed(included), "")
+    deleted, set_aside = list[str](), list[str]()
+    for index, replica in enumerate(replicas):
+        if replica.marker.snapshot == previous:
+            continue
+        # The newest replica of each generation stays, is set aside or is included, so it covers the older ones.
+        has_newer = bool(replica.token) and any(newer.token == replica.token for newer in replicas[index + 1 :])
+        (deleted if has_newer or is_included(replica) else set_aside).append(replica.marker.snapshot)
+    return Rotation(tuple(deleted), tuple(set_aside))
+
+
+def find_obsolete_replicas(replicas: Sequence[StoredMarker], snapshot: str) -> list[str]:
+    """Return the snapshot ids of those `replicas` (oldest first) whose every write is also in the replica `snapshot`."""
+    index = [replica.marker.snapshot for replica in replicas].index(snapshot)
+    chosen = replicas[index].marker.generation
+    return [
+        older.marker.snapshot
+        for older in replicas[:index]
+        if not older.is_protected
+        and (
+            # Rotation leaves a replica without a generation only as the predecessor of the next one.
+            older.marker.generation is None
+            or (chosen is not None and chosen.has_all_writes_of(older.marker.generation, older.marker.snapshot))
+        )
+    ]
