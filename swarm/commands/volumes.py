@@ -1,4 +1,4 @@
-"""Implements `swarm volume ...`: where the data of services are."""
+"""Implements `swarm volume ...`: where the data of services is. `volume_directories.py` has `promote` and `prune`."""
 
 from __future__ import annotations
 
@@ -11,9 +11,13 @@ from swarm.commands import driver_volumes, listing, output
 from swarm.commands.context import Context, ExitCode, stop, typed_choice, typed_duration_s, usage
 from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait
+from swarm.commands.volume_directories import POLL_S, fetch_directories, format_directories
 from swarm.model.copies import OnLoss
+from swarm.model.ids import NodeId
+from swarm.model.volumes import MoveFailure, Volume
 from swarm.ports.clock import pause
 from swarm.wire.messages.volumes import (
+    DirectoryView,
     InspectVolume,
     ListVolumes,
     MoveVolume,
@@ -23,8 +27,6 @@ from swarm.wire.messages.volumes import (
     VolumeView,
 )
 
-POLL_S = 0.5
-"""Between two questions how far a move is."""
 STUCK_S = 30.0
 """A copy that fails after so long is shown in the list. Its first try may come before the other node has heard of it."""
 
@@ -34,9 +36,10 @@ def list_volumes(context: Context, stale: bool, now: float) -> None:
 
     def row(view: VolumeView) -> tuple[str, ...]:
         created = f"{output.age(now, view.volume.created_at)} ago"
+        where = ", ".join(filter(None, (*view.homes, view.move and f"moving {view.move}")))
         return (
             view.volume.name,
-            ", ".join(filter(None, (*view.homes, view.move and f"moving {view.move}"))),
+            f"{where} (blocked)".lstrip() if view.problem else where,
             ", ".join(view.services),
             _copies(view, now),
             created,
@@ -44,6 +47,8 @@ def list_volumes(context: Context, stale: bool, now: float) -> None:
 
     columns = "NAME", "ON", "SERVICES", "COPIES", "CREATED"
     listing.show(context, views, Listing(columns, partial(map, row), _name, KEYS))
+    if blocked := [view.volume.name for view in views if view.problem and not context.quiet and not context.json]:
+        output.note(f"note: no task can start with a blocked volume; see `swarm volume inspect {' '.join(blocked)}`")
 
 
 def _copies(view: VolumeView, now: float) -> str:
@@ -79,15 +84,30 @@ KEYS: dict[str, Callable[[VolumeView], Iterable[str]]] = {
 
 def inspect(context: Context, names: Sequence[str], now: float) -> None:
     views = [context.ask(InspectVolume(name)) for name in names]
-    fields = partial(_fields, now=now)
-    context.show(views, map(_name, views), lambda: output.print_sections(map(fields, views)))
+    found = [(view, None if context.quiet else fetch_directories(context, view)) for view in views]
+    documents = [output.to_json(view) | {"directories": output.to_json(directories)} for view, directories in found]
+    context.show(documents, map(_name, views), lambda: _print_volumes(found, now))
+
+
+def _print_volumes(found: Iterable[tuple[VolumeView, Sequence[DirectoryView] | None]], now: float) -> None:
+    for number, (view, directories) in enumerate(found):
+        if number:
+            output.print_lines([""])
+        output.print_fields(_fields(view, now))
+        if directories:
+            output.print_lines(["Directories:", *(f"  {line}" for line in format_directories(directories))])
 
 
 def _fields(view: VolumeView, now: float) -> Iterable[tuple[str, str]]:
     yield "Name", view.volume.name
     for home in view.homes:
         yield "On", home
+    yield "Problem", view.problem
+    yield "Remedy", view.remedy
     yield "Moving", view.move
+    if failure := view.volume.move_failure:
+        repeated = f" ({failure.count} attempts in a row)" if failure.count > 1 else ""
+        yield "Aborted move", f"{output.age(now, failure.at)} ago{repeated}: {failure.error}"
     if view.made is not None:
         yield from driver_volumes.fields(view.made)
     for service in view.services:
@@ -96,10 +116,14 @@ def _fields(view: VolumeView, now: float) -> Iterable[tuple[str, str]]:
     if rule.count:
         then = "the service waits" if rule.on_loss is OnLoss.WAIT else "the service starts from the newest copy"
         yield "Copies", f"{rule.count}, every {_span(rule.every_s)}; when its node is lost, {then}"
+        default = " (default)" if rule.max_age_s is None else ""
+        yield "Max age", f"{_span(rule.effective_max_age_s)}{default}; --on-loss copy uses no older copy"
     for copy in view.volume.copies.kept:
         pause = f", for which the service was paused for {_span(copy.paused_s)}" if copy.paused_s else ""
         yield "Copy", f"on {copy.hostname}, {output.age(now, copy.at)} old{pause}"
     yield "No copy", view.trouble
+    if failed := view.volume.copies.failure:
+        yield "Failed copy", f"{output.age(now, failed.at)} ago: {failed.error}"
     if recovery := view.volume.copies.recovery:
         yield "Lost", f"a copy takes its place{f': {recovery.error}' if recovery.error else ''}"
     for lost in view.volume.copies.lost:
@@ -116,6 +140,7 @@ class Wishes:
     copies: int | None = None
     copy_every: str | None = None
     on_loss: str | None = None
+    copy_max_age: str | None = None
 
 
 def update(context: Context, name: str, wishes: Wishes, *, may_create: bool = False) -> None:
@@ -126,12 +151,16 @@ def update(context: Context, name: str, wishes: Wishes, *, may_create: bool = Fa
         every_s,
         None if wishes.on_loss is None else typed_choice("--on-loss", OnLoss, wishes.on_loss),
     )
-    if not wishes.homes and copies == (None, None, None) and not may_create:
-        usage("nothing to change: --home, --copies, --copy-every and --on-loss change something")
+    max_age_s = None if wishes.copy_max_age is None else typed_duration_s("--copy-max-age", wishes.copy_max_age)
+    changes_rule = copies != (None, None, None) or max_age_s is not None
+    if not wishes.homes and not changes_rule and not may_create:
+        usage("nothing to change: --home, --copies, --copy-every, --copy-max-age and --on-loss change something")
     if wishes.homes:
         view = context.ask(UpdateVolume(name, tuple(wishes.homes)))
-    if not wishes.homes or copies != (None, None, None):
-        view = context.ask(SetCopies(name, *copies, may_create=may_create))
+    if not wishes.homes or changes_rule:
+        view = context.ask(SetCopies(name, *copies, may_create=may_create, max_age_s=max_age_s))
+    if max_age_s and view.volume.copies.rule.max_age_s is None:
+        stop("the leader runs an earlier release and has ignored --copy-max-age", hint="upgrade every manager first")
     where = f"is on {', '.join(view.homes)}" if view.homes else "will be where its first task runs"
     rule = view.volume.copies.rule
     copied = f", and copied to {rule.count} other node{'s' * (rule.count > 1)} every {_span(rule.every_s)}"
@@ -144,18 +173,56 @@ def _span(seconds: float) -> str:
 
 
 def move(context: Context, name: str, node: str, wait: Wait) -> None:
-    """Move a volume with its data, and wait until its tasks can start there."""
-    wait, said = wait.begun(), ""
+    """Move a volume with its data, and wait until its tasks can start there. Fail if the move ends anywhere else."""
     view = context.ask(MoveVolume(name, node))
-    while view.move and not wait.detach:
-        if view.move != said and not context.quiet:
-            output.note(f"{name} moves {view.move}")
-            said = view.move
+    target = _find_target(view.volume)
+    if target is not None and not wait.detach:
+        view = _wait_for_move(context, view, node, target, wait.begun())
+    context.show(view, [name], lambda: output.print_lines([f"{name} is on {', '.join(view.homes)}"]))
+
+
+def _find_target(volume: Volume) -> NodeId | None:
+    """Return the node that the volume is on its way to. If its node has left the cluster, a move starts from a replica."""
+    if volume.move is not None:
+        return volume.move.target
+    if volume.copies.recovery is not None:
+        return volume.copies.recovery.node_id
+    return next((home.node_id for home in volume.homes if home.promotion is not None), None)
+
+
+def _wait_for_move(context: Context, view: VolumeView, node: str, target: NodeId, wait: Wait) -> VolumeView:
+    name, earlier_failure, shown = view.volume.name, view.volume.move_failure, ""
+    hint = f"swarm volume inspect {name} shows it"
+    # A drain may begin the next attempt between two polls, so a new failure ends the wait even if a move is under way.
+    while _find_target(view.volume) == target and view.volume.move_failure in (None, earlier_failure):
+        step = view.move or f"to {node}: {_describe_switch(view.volume)}"
+        if step != shown and not context.quiet:
+            output.note(f"{name} moves {step}")
+            shown = step
         if wait.left_s() == 0:
-            stop(f"{name} still moves {view.move}", ExitCode.NOT_CONVERGED, f"swarm volume inspect {name} shows it")
+            stop(f"{name} still moves {step}", ExitCode.NOT_CONVERGED, hint)
         pause(POLL_S)
         view = context.ask(InspectVolume(name))
-    context.show(view, [name], lambda: output.print_lines([f"{name} is on {', '.join(view.homes)}"]))
+    if target not in view.volume.nodes:
+        reason = _explain_failed_move(view, earlier_failure)
+        stop(f"the move of {name} to {node} {reason}", hint=f"{name} is on {', '.join(view.homes)}")
+    return view
+
+
+def _explain_failed_move(view: VolumeView, earlier_failure: MoveFailure | None) -> str:
+    failure = view.volume.move_failure
+    if failure is not None and failure != earlier_failure:
+        return f"was aborted: {failure.error}"
+    if view.move:
+        return f"was replaced by a move {view.move}"
+    return "ended before the data arrived: it was canceled, or one of the two nodes was lost"
+
+
+def _describe_switch(volume: Volume) -> str:
+    if (recovery := volume.copies.recovery) is not None:
+        return ", ".join(filter(None, ("starting from its copy", recovery.error)))
+    errors = [home.promotion.error for home in volume.homes if home.promotion is not None]
+    return ", ".join(filter(None, ("marking the new primary", *errors)))
 
 
 def remove(context: Context, names: Sequence[str], force: bool = False) -> None:

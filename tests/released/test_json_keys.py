@@ -137,6 +137,8 @@ volume create x --home x
 volume inspect x
 volume ls
 volume move x x --detach
+volume promote x x --empty --yes --detach
+volume prune x --yes --detach
 volume rm x
 volume update x --availability drain
 volume update x --copies 1

@@ -11,8 +11,9 @@ from typing import Any
 import yaml
 
 from swarm.commands.compose.scaling import written
+from swarm.model.copies import CopyRule
 from swarm.model.labels import STACK_LABEL
-from swarm.model.mounts import group_of
+from swarm.model.mounts import group_of, is_on_one_node
 from swarm.model.objects import Network, network_key
 from swarm.model.specs import (
     ANYWHERE,
@@ -65,14 +66,26 @@ def to_text(tree: Tree) -> str:
     return yaml.dump(tree, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100)
 
 
-def compose_file(stack: str, services: Sequence[ServiceSpec], networks: Iterable[Network]) -> Tree:
-    """The whole file. Raises `ValueError` for a service that no Compose file can describe."""
+def compose_file(
+    stack: str,
+    services: Sequence[ServiceSpec],
+    networks: Iterable[Network],
+    rules: Mapping[str, CopyRule] | None = None,
+) -> Tree:
+    """Return the whole file. `rules` has the replication rules of volumes, by name.
+
+    Raises `ValueError` for a service that no Compose file can describe.
+    """
     known = {network.id: network for network in networks}
     used = {network_key(use.name): use.name for spec in services for use in spec.task.networks}
     tree: Tree = {
         "services": {_short(stack, spec.name): _service(stack, spec) for spec in services},
         "networks": {_short(stack, name): _network(stack, name, known.get(key)) for key, name in used.items()},
-        "volumes": {mount.source: _volume(mount) for spec in services for mount in _named_volumes(spec)},
+        "volumes": {
+            mount.source: _volume(mount, (rules or {}).get(mount.source))
+            for spec in services
+            for mount in _named_volumes(spec)
+        },
     }
     for kind in FileKind:
         names = sorted({use.name for spec in services for use in spec.task.files if use.kind is kind})
@@ -116,7 +129,7 @@ def _named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
     yield from (mount for mount in named if not group_of(mount.source))
 
 
-def _volume(mount: Mount) -> Tree:
+def _volume(mount: Mount, rule: CopyRule | None) -> Tree:
     """The name is that of the volume with its data."""
     if EXTERNAL in mount.options or mount.type is MountType.CLUSTER:
         return {"external": True, "name": mount.source}
@@ -127,6 +140,20 @@ def _volume(mount: Mount) -> Tree:
             "driver_opts": mount.driver_options,
             "labels": _own(mount.labels),
             "x-home": "any" if ANYWHERE in mount.options else "",
+            "x-copies": _export_rule(rule) if is_on_one_node(mount) and ANYWHERE not in mount.options else None,
+        }
+    )
+
+
+def _export_rule(rule: CopyRule | None) -> Tree | None:
+    if rule is None or not rule.count:
+        return None
+    return _said(
+        {
+            "count": rule.count,
+            "every": _time(rule.every_s),
+            "on_loss": str(rule.on_loss),
+            "max_age": _time(rule.max_age_s),
         }
     )
 

@@ -254,6 +254,7 @@ SECTIONS: dict[str, Section] = {
         "count",
         every="a duration; 5m by default",
         on_loss="`wait` or `copy`, which needs `x-at-most-one: true` at its services",
+        max_age="a duration: `on_loss: copy` uses no older copy; 0 restores the default",
     ),
     "volumes.NAME.x-cluster-spec": _works(
         "group access_mode accessibility_requirements capacity_range secrets availability"

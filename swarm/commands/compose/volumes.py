@@ -37,9 +37,8 @@ def copies(place: Place, volume: Mount) -> Iterator[SetCopies]:
         place.refuse("only a volume whose data are on one node, and which its tasks follow, has copies")
     fields = place.fields(f"volumes.NAME.{COPIES}")
     on_loss = fields["on_loss"].choice(OnLoss, OnLoss.WAIT) if "on_loss" in fields else None
-    yield SetCopies(
-        volume.source, fields["count"].number(1), fields["every"].read(duration_s, None), on_loss, may_create=True
-    )
+    every_s, max_age_s = fields["every"].read(duration_s, None), fields["max_age"].read(duration_s, None)
+    yield SetCopies(volume.source, fields["count"].number(1), every_s, on_loss, may_create=True, max_age_s=max_age_s)
 
 
 def cluster_spec(place: Place, volume: Mount) -> DriverVolumeSpec:

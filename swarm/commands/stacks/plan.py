@@ -18,7 +18,7 @@ from swarm.commands.compose.stack import Stack, StackFile
 from swarm.model.copies import CopyRule, OnLoss
 from swarm.model.image import familiar_name, image_name
 from swarm.model.labels import STACK_LABEL
-from swarm.model.mounts import driver_volumes
+from swarm.model.mounts import driver_volumes, local_volumes
 from swarm.model.objects import Service, name_key, network_key
 from swarm.model.published import with_known
 from swarm.model.rules.spec_changes import changed_fields
@@ -241,10 +241,50 @@ def _copies(stack: Stack, present: Present, *, ends_failover: bool) -> Iterator[
     there = {it.volume.name: it.volume.copies.rule for it in present.volumes}
     for wanted in stack.copies:
         stored = there.get(wanted.name, CopyRule())
-        found = CopyRule(wanted.count or 0, wanted.every_s or stored.every_s, wanted.on_loss or stored.on_loss)
+        found = CopyRule(
+            wanted.count or 0,
+            wanted.every_s or stored.every_s,
+            wanted.on_loss or stored.on_loss,
+            stored.max_age_s if wanted.max_age_s is None else wanted.max_age_s or None,
+        )
         is_ending = stored.on_loss is OnLoss.COPY and (found.on_loss is not OnLoss.COPY or not found.count)
         if found != stored and is_ending == ends_failover:
-            yield DeployStep("update", "volume", wanted.name, f"{wanted.count} copies", request=wanted)
+            yield DeployStep("update", "volume", wanted.name, _describe_rule_change(stored, found), request=wanted)
+
+
+def _describe_rule_change(before: CopyRule, after: CopyRule) -> str:
+    parts = [f"{after.count} copies"]
+    if after.every_s != before.every_s:
+        parts.append(f"every {after.every_s:g} s")
+    if after.on_loss is not before.on_loss:
+        parts.append(f"on loss {after.on_loss}")
+    if after.max_age_s != before.max_age_s:
+        parts.append("default max age" if after.max_age_s is None else f"max age {after.max_age_s:g} s")
+    return ", ".join(parts)
+
+
+def list_own_volumes(stack: Stack) -> list[str]:
+    """Return the names of the local volumes that are named after the stack."""
+    names = {name for spec in stack.services for name in local_volumes(spec)}
+    return sorted(name for name in names if name.startswith(f"{stack.name}_"))
+
+
+def warn_of_empty_volumes(stack: Stack, present: Present) -> Iterator[str]:
+    """Yield a warning for each volume that would start empty beside an unused one with the same key under another stack name.
+
+    Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind.
+    """
+    with_data = [it for it in present.volumes if it.volume.homes and it.made is None]
+    own = list_own_volumes(stack)
+    for name in sorted(set(own) - {it.volume.name for it in with_data}):
+        suffix = name.removeprefix(stack.name)
+        for other in with_data:
+            if other.volume.name.endswith(suffix) and other.volume.name not in own and not other.services:
+                yield (
+                    f"volume {name} starts empty, but the unused volume {other.volume.name} has data on "
+                    f"{', '.join(other.homes)}. If the stack was renamed, "
+                    f"set `name: {other.volume.name}` at volume {suffix[1:]} in the file"
+                )
 
 
 def _in_start_order(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:

@@ -33,11 +33,13 @@ from swarm.commands.stacks.plan import (
     file_updates,
     fitted,
     left_over,
+    list_own_volumes,
     obstacles,
     old_labels,
     stacks,
     start_groups,
     steps,
+    warn_of_empty_volumes,
 )
 from swarm.commands.stacks.sources import read, sources
 from swarm.model.image import image_name, with_tag
@@ -121,7 +123,7 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
     if options.build and not options.plan:
         build(name, [file.name for file in found])
     present = _present(context)
-    if stack.copies or stack.volumes:
+    if stack.copies or stack.volumes or list_own_volumes(stack):
         present = evolve(present, volumes=context.ask(ListVolumes()))
     in_the_way = obstacles(stack, present)
     if in_the_way:
@@ -137,6 +139,7 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
     for step in todo:
         if isinstance(step.request, CreateFile | UpdateFile) and step.request.data is not None:
             warn_of_new_line(step.request.kind, step.name, step.request.data)
+    output.warn(warn_of_empty_volumes(stack, present))
     for network in old_labels(stack, present):
         output.note(f"note: network {network} keeps the labels that it was made with")
     if not options.prune:
@@ -256,8 +259,9 @@ def export(context: Context, name: str) -> None:
     """Print a stack as a Compose file."""
     own, networks = _of(context, name), context.ask(ListNetworks())
     services = [view.service.spec for view in own.services]
+    rules = {view.volume.name: view.volume.copies.rule for view in context.ask(ListVolumes())}
     try:
-        tree = compose_file(name, services, [view.network for view in networks])
+        tree = compose_file(name, services, [view.network for view in networks], rules)
     except ValueError as error:
         stop(str(error))
     for kind in FileKind:

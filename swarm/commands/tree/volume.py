@@ -34,7 +34,7 @@ def ls(context: Context, stale: bool) -> None:
 @app.command("inspect")
 @with_context
 def inspect(context: Context, names: VolumeNames) -> None:
-    """Show volumes."""
+    """Show volumes, their problems, and every directory that nodes have of them."""
     from swarm.commands import volumes
 
     volumes.inspect(context, names, now())
@@ -46,8 +46,14 @@ Home = Annotated[
 ]
 Copies = Annotated[int | None, typer.Option(metavar="N", help="Number of other nodes that keep a copy; 0 ends it")]
 CopyEvery = Annotated[str | None, typer.Option(metavar="DURATION", help="Time between two copies (default: 5m)")]
-
-
+CopyMaxAge = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="--on-loss copy uses no copy older than this (default: 1h, or three intervals if longer); 0 restores the default",
+    ),
+]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")]
 OnLossOption = Annotated[
     str | None,
     typer.Option(
@@ -116,6 +122,7 @@ def create(
     copies: Copies = None,
     copy_every: CopyEvery = None,
     on_loss: OnLossOption = None,
+    copy_max_age: CopyMaxAge = None,
     driver: Driver = None,
     size: Size = None,
     max_size: MaxSize = None,
@@ -143,7 +150,7 @@ def create(
         "handle": handle,
         "group": group,
     }
-    wishes = volumes.Wishes(home or (), copies, copy_every, on_loss)
+    wishes = volumes.Wishes(home or (), copies, copy_every, on_loss, copy_max_age)
     if driver_volumes.is_of_driver(driver, own, wishes != volumes.Wishes()):
         driver_volumes.create(context, name, driver or "", own)
     else:
@@ -159,12 +166,13 @@ def update(
     copies: Copies = None,
     copy_every: CopyEvery = None,
     on_loss: OnLossOption = None,
+    copy_max_age: CopyMaxAge = None,
     availability: Availability = None,
 ) -> None:
     """Have other nodes keep copies of a volume, or say where its data are after you have moved them by hand."""
     from swarm.commands import driver_volumes, volumes
 
-    wishes = volumes.Wishes(home or (), copies, copy_every, on_loss)
+    wishes = volumes.Wishes(home or (), copies, copy_every, on_loss, copy_max_age)
     if availability is not None:
         driver_volumes.update(context, name, availability, wishes != volumes.Wishes())
     else:
@@ -183,6 +191,56 @@ def move(
     from swarm.commands import volumes
 
     volumes.move(context, name, node, wait)
+
+
+@app.command("promote")
+@with_context
+def promote(
+    context: Context,
+    wait: Wait,
+    name: VolumeName,
+    directory: Annotated[
+        str,
+        typer.Argument(
+            metavar="DIRECTORY",
+            help="As `swarm volume inspect` lists it; with --empty, a node",
+            autocompletion=completion.nodes,
+        ),
+    ],
+    empty: Annotated[bool, typer.Option("--empty", help="Start with an empty directory on that node")] = False,
+    yes: Yes = False,
+) -> None:
+    """Make a directory the volume's primary, even if it is older, and restart the volume's tasks there.
+
+    It shows which writes the services will lose, and asks first. Nothing is deleted.
+    """
+    from swarm.commands import volume_directories
+
+    volume_directories.promote(context, name, directory, wait, now(), is_empty=empty, is_sure=yes)
+
+
+@app.command("prune")
+@with_context
+def prune(
+    context: Context,
+    wait: Wait,
+    name: VolumeName,
+    directories: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[DIRECTORY...]",
+            help="As `swarm volume inspect` lists them (default: all whose data the primary includes)",
+        ),
+    ] = None,
+    yes: Yes = False,
+) -> None:
+    """Delete old directories of a volume from the nodes. It lists them and asks first.
+
+    The primary and its current copies are never deleted.
+    """
+    from swarm.commands import volume_directories
+
+    volume_directories.prune(context, name, directories or (), wait, is_sure=yes)
 
 
 @app.command("rm")

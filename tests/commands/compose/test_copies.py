@@ -61,3 +61,27 @@ def test_automatic_failover_is_turned_off_before_services_lose_at_most_one() -> 
     stored = Volume("s_data", copies=Copies(CopyRule(1, 300, OnLoss.COPY)))
     present = Present((), (), (), (VolumeView(stored),))
     assert [step.kind for step in steps(stack, present, (), False) if step.kind != "network"] == ["volume", "service"]
+
+
+@pytest.mark.parametrize(
+    ("key", "changes"),
+    [
+        ("max_age: 2h", []),
+        ("", []),
+        ("max_age: 1m", ["1 copies, max age 60 s"]),
+        ("max_age: 0", ["1 copies, default max age"]),
+    ],
+)
+def test_the_plan_shows_a_changed_max_age(key: str, changes: list[str]) -> None:
+    present = Present(volumes=(VolumeView(Volume("s_data", copies=Copies(CopyRule(1, max_age_s=7200)))),))
+    todo = steps(stack_of(db(f"{{x-copies: {{{key}}}}}")), present, (), False)
+    assert [step.text for step in todo if step.kind == "volume"] == changes
+
+
+def test_an_external_volume_does_not_need_at_most_one() -> None:
+    """A job that only dumps the database may name its volume as external."""
+    stack = stack_of(
+        "{services: {db: {image: x, x-at-most-one: true, volumes: ['data:/d']}, dump: {image: x, volumes: ['same:/d']}},"
+        " volumes: {data: {x-copies: {on_loss: copy}}, same: {external: true, name: s_data}}}"
+    )
+    assert [spec.at_most_one for spec in stack.services] == [True, False]

@@ -131,7 +131,7 @@ VALUES: dict[str, str] = {
     "volumes.NAME": """{
         external: true, driver: nfs, driver_opts: {a: b}, labels: {a: b}, name: other, x-home: any, x-copies: {}
     }""",
-    "volumes.NAME.x-copies": "{count: 2, every: 1h, on_loss: copy}",
+    "volumes.NAME.x-copies": "{count: 2, every: 1h, on_loss: copy, max_age: 3h}",
     "volumes.NAME.x-cluster-spec": """{
         access_mode: {scope: multi}, accessibility_requirements: {requisite: [{segments: {zone: a}}]},
         capacity_range: {required_bytes: 1G}, secrets: [{key: k, secret: s}], availability: pause, group: g

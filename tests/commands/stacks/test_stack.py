@@ -16,8 +16,9 @@ from swarm.commands.context import Context
 from swarm.commands.progress import Wait
 from swarm.commands.stacks import stack
 from swarm.commands.stacks.stack import DeployOptions, Resolve
-from swarm.model.ids import FileNumber, ServiceId
-from swarm.model.objects import Network, Service, UpdateStatus
+from swarm.model.copies import Copies, CopyRule, OnLoss
+from swarm.model.ids import FileNumber, NodeId, ServiceId
+from swarm.model.objects import Home, Network, Service, UpdateStatus, Volume
 from swarm.model.specs import NEWEST, ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind, UpdateState
 from swarm.wire.messages.control import (
@@ -32,6 +33,7 @@ from swarm.wire.messages.control import (
 )
 from swarm.wire.messages.networks import CreateNetwork, ListNetworks, NetworkCreated, NetworkView, RemoveNetworks
 from swarm.wire.messages.secrets import CreateFile, FileUser, FileView, FileWritten, ListFiles, RemoveFiles, UpdateFile
+from swarm.wire.messages.volumes import ListVolumes, VolumeView
 
 FILE = """
 services:
@@ -52,12 +54,15 @@ class Cluster(Context):
     networks: dict[str, Network] = field(factory=dict)
     files: dict[tuple[FileKind, str], FileView] = field(factory=dict)
     contents: dict[tuple[FileKind, str], bytes] = field(factory=dict)
+    volumes: list[VolumeView] = field(factory=list)
     changes: list[Any] = field(factory=list)
 
     def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
         match request:
             case ListServices():
                 return tuple([ServiceView(it, 1, 1) for it in self.services.values()])
+            case ListVolumes():
+                return tuple(self.volumes)
             case ListNetworks():
                 return tuple([NetworkView(it, self._users(it.name)) for it in self.networks.values()])
             case ListFiles(kind):
@@ -504,3 +509,42 @@ def test_a_file_is_printed_as_it_is_understood(
     with pytest.raises(SystemExit) as end:
         stack.config(Context(""), ())
     assert end.value.code == 2 and "name a Compose file with -f FILE" in capsys.readouterr().err
+
+
+DATABASE = "{services: {db: {image: x, x-at-most-one: true, volumes: ['data:/d']}}, volumes: {data: }}"
+
+
+def make_volume(name: str, *services: str) -> VolumeView:
+    return VolumeView(Volume(name, (Home(NodeId("1"), "w1"),)), ("w1",), services)
+
+
+@pytest.mark.parametrize("plan", [False, True])
+@pytest.mark.parametrize(
+    ("volumes", "warns"),
+    [
+        ([make_volume("old_data")], True),
+        ([make_volume("old_data"), VolumeView(Volume("s_data"))], True),
+        ([make_volume("old_data", "old_db")], False),
+        ([make_volume("old_data"), make_volume("s_data")], False),
+        ([make_volume("old_metadata"), VolumeView(Volume("new_data"))], False),
+    ],
+)
+def test_a_renamed_stack_warns_that_its_volume_starts_empty(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str], volumes: list[VolumeView], warns: bool, plan: bool
+) -> None:
+    cluster.volumes.extend(volumes)
+    Path("compose.yaml").write_text(DATABASE)
+    stack.deploy(cluster, "s", (), DeployOptions(resolve=Resolve.NEVER, plan=plan), Wait(quiet=True))
+    err = capsys.readouterr().err
+    assert ("starts empty" in err) == ("set `name: old_data` at volume data" in err) == warns
+
+
+def test_export_includes_the_replication_rule(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    deploy(cluster, DATABASE.replace("image: x", "image: x, deploy: {endpoint_mode: dnsrr}"), capsys)
+    cluster.volumes.append(VolumeView(Volume("s_data", copies=Copies(CopyRule(2, 60, OnLoss.COPY, 7200)))))
+    stack.export(cluster, "s")
+    exported = capsys.readouterr().out
+    cluster.volumes.clear()
+    assert "update volume s_data 2 copies, every 60 s, on loss copy, max age 7200 s" in deploy(
+        cluster, exported, capsys, plan=True
+    )
