@@ -46,10 +46,18 @@ def local_volumes(spec: ServiceSpec) -> frozenset[str]:
     if type(runtime) is not ContainerSpec or not runtime.mounts or isinstance(spec.mode, Global | GlobalJob):
         return frozenset()
     return frozenset(
-        mount.source
-        for mount in runtime.mounts
-        if is_on_one_node(mount) and EXTERNAL not in mount.options and ANYWHERE not in mount.options
+        mount.source for mount in runtime.mounts if is_on_one_node(mount) and ANYWHERE not in mount.options
     )
+
+
+def owned_volumes(spec: ServiceSpec) -> frozenset[str]:
+    """Return the `local_volumes` that are not external. Only these are created by the service's tasks.
+
+    An external volume may exist separately on every node, so its tasks follow it only if the cluster already knows its place.
+    """
+    runtime = spec.task.runtime
+    mounts = runtime.mounts if type(runtime) is ContainerSpec else ()
+    return local_volumes(spec) & {mount.source for mount in mounts if EXTERNAL not in mount.options}
 
 
 def group_of(source: str) -> str:

@@ -196,6 +196,11 @@ def _settings_version(settings: ClusterSettings) -> int:
     return NETWORK_OPTIONS if settings.data_path_port else FIRST_VERSION
 
 
+def _volume_version(volume: Volume) -> int:
+    has_generations = volume.directories or any(home.generation for home in volume.homes)
+    return VOLUME_GENERATIONS if has_generations or volume.copies.rule.max_age_s is not None else VOLUME_HOMES
+
+
 def group_version(group: Group) -> int:
     """The lowest version of a manager that can apply the group."""
     found = FIRST_VERSION
@@ -224,7 +229,7 @@ def group_version(group: Group) -> int:
                 is_even = part_prefix(change.object.subnet) != PART_PREFIX
                 found = max(found, NETWORK_OPTIONS if is_even else FIRST_VERSION, network_version(change.object))
             if isinstance(change.object, Volume):
-                found = max(found, VOLUME_HOMES)
+                found = max(found, _volume_version(change.object))
             if isinstance(change.object, DriverVolume):
                 found = max(found, DRIVER_VOLUMES)
             if isinstance(change.object, Revision):

@@ -25,6 +25,8 @@ class Home:
     """What the node's marker must say before a task starts. None on nodes that write no markers, and before adoption."""
     promotion: Promotion | None = None
     """Set until the node reports a primary of `generation`."""
+    is_extra: bool = False
+    """It began empty when a service grew. A service with one replica never uses it while the original exists."""
 
 
 @frozen(weakref_slot=False)
@@ -68,6 +70,7 @@ class AwaitedNode:
     hostname: str
     is_former_manager: bool = False
     """The restore has removed the node, so its machine can only return under a new id."""
+    was_primary: bool = False
 
 
 @frozen(weakref_slot=False)

@@ -97,8 +97,10 @@ class OperatorsActor(Actor):
 
         self._write(turn, decided)
 
-    async def _commit_newest(self, decide: Callable[[StoreView], Awaitable[tuple[Group, T]]], author: NodeId) -> T:
-        """Commit what `decide` makes from the newest view, for an operator of the node `author`.
+    async def _commit_newest(
+        self, decide: Callable[[StoreView], Awaitable[tuple[Group, T]]], author: NodeId | None
+    ) -> T:
+        """Commit what `decide` makes from the newest view, for an operator of the node `author`, or None for a node's report.
 
         Repeats this when the store refuses the group because another change came first.
         On the repetition `decide` refuses a client that named an outdated version, or wants something that was taken,
@@ -109,7 +111,9 @@ class OperatorsActor(Actor):
             view = await self._barrier()
             group, decided = await decide(view)
             check_versions(view, group)
-            refusal = await self._commit(signed(view, group, author, self._clock.now())) if group else None
+            if author is not None:
+                group = signed(view, group, author, self._clock.now())
+            refusal = await self._commit(group) if group else None
             if refusal is None:
                 break
             if not tries_left:

@@ -2,36 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import math
+from collections.abc import Iterable
 
 from attrs import evolve
 
 from swarm.actors.control.driver_volumes import driver_volume_view, removal
 from swarm.actors.control.in_use import possible_users
 from swarm.actors.control.lookup import find_node
-from swarm.model.changes import Create, Delete, Group, Kind, Update
+from swarm.model.changes import Change, Group, Update
 from swarm.model.copies import COPIES_MAX, EVERY_S_MIN, CopyRule, OnLoss
-from swarm.model.ids import Instant
-from swarm.model.mounts import volume_names
-from swarm.model.objects import Home, Node, Revision, Volume
+from swarm.model.ids import Ids, Instant
+from swarm.model.mounts import local_volumes, owned_volumes, volume_names
+from swarm.model.objects import Home, Revision, Volume
 from swarm.model.quote import quoted
 from swarm.model.rules.containers import volume_name_problem
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.failover import started_from_copy
-from swarm.plan.volumes.groups import services_with
-from swarm.plan.volumes.migration import begun, is_lost, together
-from swarm.plan.volumes.placement import node_of, users_of
-from swarm.plan.volumes.replication import trouble
-from swarm.plan.volumes.targets import can_move
+from swarm.plan.volumes.directories import node_of, store_volume
+from swarm.plan.volumes.failover import fail_over_to
+from swarm.plan.volumes.groups import group_of, services_using
+from swarm.plan.volumes.migration import cancel_move, check_source, find_colocated, start_move
+from swarm.plan.volumes.readiness import Problem, find_problem
+from swarm.plan.volumes.replication import rule_of, trouble
+from swarm.plan.volumes.targets import MoveTargets
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.volumes import SetCopies, VolumeView
+
+UNKNOWN_ID = "-"
+"""`Volume.removed_id` of a volume that had no generation when it was removed."""
 
 
 def volume_views(view: StoreView) -> tuple[VolumeView, ...]:
     of_drivers = [driver_volume_view(view, volume) for volume in view.volumes.of_drivers.all()]
-    return (*[volume_view(view, volume) for volume in view.volumes.all()], *of_drivers)
+    return (*[volume_view(view, volume) for volume in view.volumes.all() if not volume.is_unlisted], *of_drivers)
 
 
 def named_view(view: StoreView, name: str) -> VolumeView:
@@ -52,69 +57,38 @@ def volume_view(view: StoreView, volume: Volume) -> VolumeView:
     if volume.move is not None:
         step = volume.move.step.value if not volume.move.error else f"{volume.move.step.value}, {volume.move.error}"
         move = f"to {node_name(view, volume.move.target)}: {step}"
-    return VolumeView(volume, tuple(homes), tuple(services), move, trouble(view, volume))
+    problem = find_problem(view, volume) or Problem("")
+    return VolumeView(
+        volume, tuple(homes), tuple(services), move, trouble(view, volume), None, problem.text, problem.remedy
+    )
 
 
 def find_volume(view: StoreView, name: str) -> Volume:
     """The volume of this name, or NOT_FOUND."""
     found = view.volumes.named(name)
-    if found is None:
+    if found is None or found.is_unlisted:
         hint = "swarm volume ls lists them; one is known once a task has run with it"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no volume {quoted(name)}", {"hint": hint})
     return found
 
 
-def update_volume(view: StoreView, name: str, nodes: Sequence[str], now: Instant) -> Group:
-    """Say where a volume's data are."""
-    problem = volume_name_problem(name)
-    if problem or not nodes:
-        raise SwarmError(ErrorCode.INVALID, problem or f"volume {name} needs a node: --home NODE")
-    homes = tuple([Home(id, node_name(view, id)) for id in dict.fromkeys(find_node(view, who).id for who in nodes)])
-    elsewhere = {task.node_id: task for task in users_of(view, name)}
-    for home in homes:
-        elsewhere.pop(home.node_id, None)
-    for id, task in elsewhere.items():
-        service = view.service(task.service_id)
-        who = service.spec.name if service else task.service_id
-        hint = f"stop it first, swarm svc scale {who}=0"
-        raise SwarmError(
-            ErrorCode.PRECONDITION, f"service {who} uses volume {name} on {node_name(view, id)}", {"hint": hint}
-        )
-    stored = view.volumes.named(name)
-    return (Create(Volume(name, homes, now)) if stored is None else Update(evolve(stored, homes=homes, move=None)),)
+def move_volume(view: StoreView, name: str, who: str, now: Instant, ids: Ids) -> Group:
+    """Return the transaction that starts to move a volume, with all that are used together with it.
 
-
-def move_volume(view: StoreView, name: str, who: str, ticket: str, now: Instant) -> Group:
-    """Begin to move a volume, and all that the same tasks use. Moving it to its home ends a move that is under way."""
+    Moving it to its own node cancels a move. If its node has left the cluster, it fails over to the replica on the target.
+    """
     volume, target = find_volume(view, name), find_node(view, who)
-    moving = together(view, volume)
-    if [home.node_id for home in volume.homes] == [target.id]:
-        return tuple([Update(evolve(one, move=None)) for one in moving if one.move is not None])
+    colocated = find_colocated(view, volume)
+    if volume.nodes == [target.id]:
+        return tuple([Update(cancel_move(one)) for one in colocated if one.move is not None])
     if volume.move is not None and volume.move.target == target.id:
         return ()
-    if group := started_from_copy(view, volume, target, now):
+    if group := fail_over_to(view, volume, target, now, ids):
         return group
-    for one in moving:
-        problem = _why_not(view, one, target)
-        if problem:
-            raise SwarmError(ErrorCode.PRECONDITION, problem)
-    moving = [one for one in moving if one.homes[0].node_id != target.id]
-    return tuple([Update(begun(one, target.id, f"{ticket}-{one.name}", now)) for one in moving])
-
-
-def _why_not(view: StoreView, volume: Volume, target: Node) -> str:
-    """What keeps a volume from moving; empty if nothing."""
-    if not volume.homes:
-        return f"volume {volume.name} has no data yet"
-    if len(volume.homes) != 1:
-        return f"volume {volume.name} has data of its own on {len(volume.homes)} nodes, which its tasks use already"
-    source, name = view.node(volume.homes[0].node_id), volume.homes[0].hostname
-    if source is None or is_lost(source):
-        return f"volume {volume.name} is on {name}, which {'left the cluster' if source is None else 'is down'}"
-    for node in (source, target):
-        if is_lost(node) or not can_move(node):
-            return f"node {node_name(view, node.id)} cannot move volumes: it is down, older, or has no Docker Engine"
-    return ""
+    problem = next(filter(None, (check_source(view, one) for one in colocated)), "")
+    if problem := problem or MoveTargets(view).check(colocated, target.id):
+        raise SwarmError(ErrorCode.PRECONDITION, problem)
+    return tuple([Update(start_move(view, cancel_move(one), target.id, now, ids)) for one in colocated])
 
 
 def remove_volumes(view: StoreView, names: Iterable[str], force: bool = False) -> tuple[tuple[VolumeView, ...], Group]:
@@ -124,17 +98,30 @@ def remove_volumes(view: StoreView, names: Iterable[str], force: bool = False) -
     if used:
         text = "; ".join(f"volume {one.volume.name} is used by {', '.join(one.services)}" for one in used)
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "remove the services first, or their mounts"})
-    made = [view.volumes.of_drivers.named(one.volume.name) for one in found]
-    return tuple(found), tuple(
-        [
-            Delete(Kind.VOLUME, one.volume.id, one.volume.version) if volume is None else removal(volume, force)
-            for one, volume in zip(found, made, strict=True)
-        ]
+    changes: list[Change] = []
+    for one in found:
+        made = view.volumes.of_drivers.named(one.volume.name)
+        changes += store_volume(one.volume, _unlist(one.volume)) if made is None else [removal(made, force)]
+    return tuple(found), tuple(changes)
+
+
+def _unlist(volume: Volume) -> Volume:
+    """Forget all but the reported directories. They keep a later service of this name from starting on a leftover."""
+    ids = [home.generation.volume_id for home in volume.homes if home.generation is not None]
+    return Volume(
+        volume.name,
+        created_at=volume.created_at,
+        version=volume.version,
+        directories=volume.directories,
+        is_unlisted=True,
+        removed_id=ids[0] if ids else UNKNOWN_ID,
     )
 
 
 def _home(view: StoreView, home: Home) -> str:
     node = node_of(view, home)
+    if not home.node_id:
+        return "(no node has reported its newest data)"
     if node is None:
         return f"{home.hostname or home.node_id} (left the cluster)"
     state = "" if node.status.state is NodeState.READY else f" ({node.status.state.name.lower()})"
@@ -162,16 +149,23 @@ def set_copies(view: StoreView, wanted: SetCopies, now: Instant) -> Group:
     problem = volume_name_problem(wanted.name)
     if problem:
         raise SwarmError(ErrorCode.INVALID, problem)
-    volume = view.volumes.named(wanted.name)
-    if volume is None and not wanted.may_create:
-        find_volume(view, wanted.name)  # says what helps
-    rule = _rule(CopyRule() if volume is None else volume.copies.rule, wanted)
+    stored = view.volumes.named(wanted.name) if wanted.may_create else find_volume(view, wanted.name)
+    volume = evolve(stored or Volume(wanted.name, created_at=now), is_unlisted=False)
+    rule = _rule(volume.copies.rule, wanted)
     if rule.on_loss is OnLoss.COPY:
         _need_leases(view, wanted.name)
-    if volume is None:
-        made = Volume(wanted.name, created_at=now)
-        return (Create(evolve(made, copies=evolve(made.copies, rule=rule))),)
-    return () if rule == volume.copies.rule else (Update(evolve(volume, copies=evolve(volume.copies, rule=rule))),)
+    volume = evolve(volume, copies=evolve(volume.copies, rule=rule))
+    others = [one for one in group_of(view, volume) if one.name != volume.name]
+    if rule_of([volume, *others]).count:
+        return store_volume(stored, volume)
+    # Replicas that are no longer refreshed must not be used for a failover. `volume promote` can still choose them.
+    released = [(stored, volume), *((one, one) for one in others)]
+    return tuple([change for before, one in released for change in store_volume(before, _release_replicas(one))])
+
+
+def _release_replicas(volume: Volume) -> Volume:
+    copies = volume.copies
+    return volume if copies.recovery else evolve(volume, copies=evolve(copies, kept=(), round=None, failure=None))
 
 
 def _rule(before: CopyRule, wanted: SetCopies) -> CopyRule:
@@ -183,16 +177,21 @@ def _rule(before: CopyRule, wanted: SetCopies) -> CopyRule:
     if not every_s >= EVERY_S_MIN:
         text = f"a copy every {every_s:g} s is too often, since each pauses the service; {EVERY_S_MIN:g} s is the least"
         raise SwarmError(ErrorCode.INVALID, text)
-    if count == 0 and (wanted.every_s is not None or wanted.on_loss is OnLoss.COPY):
+    max_age_s = before.max_age_s if wanted.max_age_s is None else wanted.max_age_s or None
+    if count and max_age_s is not None and not every_s <= max_age_s < math.inf:
+        text = f"a maximum age of {max_age_s:g} s would rule out copies that are made every {every_s:g} s"
+        raise SwarmError(ErrorCode.INVALID, text, {"hint": "raise --copy-max-age, or set it to 0 for the default"})
+    if count == 0 and (wanted.every_s is not None or wanted.max_age_s or wanted.on_loss is OnLoss.COPY):
         text = f"volume {wanted.name} has no copies that this could be for"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "add --copies 1"})
-    return CopyRule(count, every_s, on_loss) if count else CopyRule()
+    return CopyRule(count, every_s, on_loss, max_age_s) if count else CopyRule()
 
 
 def _need_leases(view: StoreView, name: str) -> None:
     """A task may only start elsewhere by itself if the one on the silent node has surely ended."""
-    for service in services_with(view, name):
-        if not service.spec.at_most_one:
+    for service in services_using(view, name):
+        is_external = name in local_volumes(service.spec) - owned_volumes(service.spec)
+        if not service.spec.at_most_one and not is_external:
             who = service.spec.name
             text = f"service {who} would run on while its node is cut off, and twice once it starts from the copy"
             hint = f"swarm svc update {who} --at-most-one, which has a cut-off node stop it"

@@ -1,20 +1,32 @@
 """Answers operators' requests about volumes, as a part of the actor `control`.
 
-`volume_requests.py` decides, and `driver_volumes.py` for those that drivers make.
+`volume_requests.py` and `volume_directories.py` decide, and `driver_volumes.py` for those that drivers make.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
-from swarm.actors.control import driver_volumes, volume_requests
+import trio
+
+from swarm.actors.control import driver_volumes, volume_directories, volume_requests
 from swarm.actors.control.requests import OperatorsActor
 from swarm.model.changes import Group
+from swarm.model.ids import NodeId
+from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
+from swarm.model.volume_markers import Directory
+from swarm.plan.volumes.reconcile import replace_directories
 from swarm.runtime.actor import on
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import volumes as api
 from swarm.wire.messages.driver_volumes import CreateDriverVolume, UpdateDriverVolume
+from swarm.wire.messages.volume_moves import MeasureDirectories, RelayMeasurement
+
+MEASURE_S = 5.0
+"""How long `volume inspect` waits for nodes to measure their directories. After that it shows their last report."""
 
 
 class VolumesApi(OperatorsActor):
@@ -35,8 +47,12 @@ class VolumesApi(OperatorsActor):
     # --- local volumes ---------------------------------------------------------------------------------------------
     @on(api.UpdateVolume)
     def update_volume(self, request: api.UpdateVolume, turn: Turn[api.VolumeView]) -> None:
-        name, now = request.name, self._clock.now
-        self._write_local(turn, name, lambda view: volume_requests.update_volume(view, name, request.homes, now()))
+        def decide(view: StoreView) -> Group:
+            return volume_directories.set_homes(
+                view, request.name, request.homes, self._clock.now(), self._manager.entropy
+            )
+
+        self._write_local(turn, request.name, decide)
 
     @on(api.SetCopies)
     def set_copies(self, request: api.SetCopies, turn: Turn[api.VolumeView]) -> None:
@@ -45,10 +61,64 @@ class VolumesApi(OperatorsActor):
     @on(api.MoveVolume)
     def move_volume(self, request: api.MoveVolume, turn: Turn[api.VolumeView]) -> None:
         def decide(view: StoreView) -> Group:
-            ticket = self._manager.entropy.new()
-            return volume_requests.move_volume(view, request.name, request.node, ticket, self._clock.now())
+            return volume_requests.move_volume(
+                view, request.name, request.node, self._clock.now(), self._manager.entropy
+            )
 
         self._write_local(turn, request.name, decide)
+
+    @on(api.PromoteDirectory)
+    def promote_directory(self, request: api.PromoteDirectory, turn: Turn[api.VolumeView]) -> None:
+        def decide(view: StoreView) -> Group:
+            volume = volume_requests.find_volume(view, request.name)
+            return volume_directories.promote_directory(view, volume, request, self._manager.entropy)
+
+        self._write_local(turn, request.name, decide)
+
+    @on(api.PruneDirectories)
+    def prune_directories(self, request: api.PruneDirectories, turn: Turn[tuple[api.DirectoryView, ...]]) -> None:
+        def decide(view: StoreView) -> tuple[tuple[api.DirectoryView, ...], Group]:
+            return volume_directories.prune_directories(view, volume_requests.find_volume(view, request.name), request)
+
+        self._write_and_return(turn, decide)
+
+    @on(api.ListVolumeDirectories)
+    def list_directories(self, request: api.ListVolumeDirectories, turn: Turn[tuple[api.DirectoryView, ...]]) -> None:
+        self.answer_in_job(turn, self._list_directories, request.name)
+
+    async def _list_directories(self, name: str) -> tuple[api.DirectoryView, ...]:
+        volume = volume_requests.find_volume(await self._barrier(), name)
+        measured: dict[NodeId, tuple[Directory, ...]] = {}
+        with trio.move_on_after(MEASURE_S):
+            async with trio.open_nursery() as nursery:
+                for id in sorted({one.node_id for one in volume.directories}):
+                    node = self._local().node(id)
+                    if node is not None and node.status.state is NodeState.READY:
+                        nursery.start_soon(self._measure, id, name, measured)
+        for id, directories in measured.items():
+            volume = replace_directories(volume, id, directories)
+        # The view may have moved on. It only supplies the names of nodes.
+        return volume_directories.describe_directories(self._local(), volume)
+
+    async def _measure(self, id: NodeId, name: str, measured: dict[NodeId, tuple[Directory, ...]]) -> None:
+        """Add a node's answer to `measured`. A worker has a link to only one manager, which need not be the leader."""
+        with suppress(SwarmError):
+            measured[id] = await self._ask_node(id, name)
+            return
+        for manager in self._manager.managers("control"):
+            with suppress(SwarmError):
+                measured[id] = await manager.ask(RelayMeasurement(id, name), timeout_s=MEASURE_S)
+                return
+
+    @on(RelayMeasurement)
+    def relay_measurement(self, request: RelayMeasurement, turn: Turn[tuple[Directory, ...]]) -> None:
+        self.answer_in_job(turn, self._ask_node, request.node_id, request.volume)
+
+    async def _ask_node(self, id: NodeId, name: str) -> tuple[Directory, ...]:
+        carrier = self._manager.node.actor_of(id, "carrier")
+        if carrier is None:
+            raise SwarmError(ErrorCode.NOT_FOUND, "the node has no link to this manager")
+        return await carrier.ask(MeasureDirectories(name), timeout_s=MEASURE_S)
 
     def _write_local(self, turn: Turn[api.VolumeView], name: str, decide: Callable[[StoreView], Group]) -> None:
         self._write_then_read(turn, decide, lambda after: volume_requests.local_view(after, name))

@@ -22,7 +22,7 @@ from swarm.model.objects import ManagerStatus, Node
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Role
 from swarm.model.store.store import Store
-from swarm.plan.nodes.restored import restore
+from swarm.plan.restore import restore
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.raft_log.store import LogBatch, LogStore
 from swarm.raft.messages import HardState, Member, RaftMembership, RaftSnapshot, SnapshotMeta

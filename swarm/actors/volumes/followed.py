@@ -13,6 +13,7 @@ from swarm.model.store.view import StoreView
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 
+R = TypeVar("R")
 T = TypeVar("T")
 
 WATCH_WINDOW = 256
@@ -52,4 +53,12 @@ class FollowedActor(OperatorsActor, Generic[T]):
 
     def _record(self, turn: Turn[None], decide: Callable[[StoreView], Group]) -> None:
         """Commit what follows from a report, then answer it."""
-        self._write(turn, lambda view: (decide(view), lambda _: None))
+        self._record_and_reply(turn, lambda view: (decide(view), None))
+
+    def _record_and_reply(self, turn: Turn[R], decide: Callable[[StoreView], tuple[Group, R]]) -> None:
+        """Commit what follows from a report, then send the reply that came with the decision."""
+
+        async def decide_now(view: StoreView) -> tuple[Group, R]:
+            return decide(view)
+
+        self.answer_in_job(turn, self._commit_newest, decide_now, None)

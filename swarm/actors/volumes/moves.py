@@ -1,13 +1,9 @@
-"""The actor `volume-moves`, on the leader: tells nodes which volumes to give and take, and stores what they report.
+"""The actor `volume-moves`, on the leader: sends nodes their volume orders, stores their reports, and admits tasks.
 
-`plan/volumes` decides, and its planners take all other steps.
+`plan/volumes` decides, and its planners take the steps that need no node.
 """
 
 from __future__ import annotations
-
-from collections import defaultdict
-from collections.abc import Iterable
-from typing import TypeAlias
 
 from attrs import evolve
 
@@ -15,18 +11,20 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.dispatcher.permitted import bounded_text
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.actors.volumes.followed import SIGN_S, WATCH_WINDOW, FollowedActor
+from swarm.actors.volumes.orders import build_promotion_order, tasks_by_node
+from swarm.actors.volumes.reports import check_directories, record_order_failure
 from swarm.model.changes import Group, Kind
-from swarm.model.copies import CopyRound, Recovery
-from swarm.model.ids import NodeId
-from swarm.model.states import MoveStep
+from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
-from swarm.plan.networks.directory import address_of
-from swarm.plan.volumes.failover import day_of, recovered, returned, set_aside
-from swarm.plan.volumes.migration import copied, with_others
-from swarm.plan.volumes.replication import copied as kept
+from swarm.model.versions import VOLUME_GENERATIONS
+from swarm.plan.volumes.admission import admit_task
+from swarm.plan.volumes.directories import managers_support, store_volume
+from swarm.plan.volumes.failover import apply_failover_report, set_aside
+from swarm.plan.volumes.migration import apply_pass_report
+from swarm.plan.volumes.reconcile import apply_report
+from swarm.plan.volumes.replication import apply_round_report, give_up_round
 from swarm.runtime.actor import on
 from swarm.runtime.turn import StreamTurn, Turn
-from swarm.wire.addresses import join_address
 from swarm.wire.messages import volume_moves as api
 
 
@@ -35,123 +33,124 @@ class VolumeMoves(FollowedActor[api.VolumeTasks]):
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
-        self._is_moving = True
+        self._has_orders = True
+        self._wants_reports = False
+        """Whether all managers can store generations. An older one cannot join once they do."""
 
     async def started(self) -> None:
         self.keep_subscribed(self._store, WatchStore(frozenset({Kind.VOLUME, Kind.NODE})), window=WATCH_WINDOW)
-        self.after(SIGN_S, self._tell_again)
+        self.after(SIGN_S, self._repeat_orders)
 
     @on(Committed)
     def committed(self, message: Committed, turn: Turn[None]) -> None:
-        """Tell each node what has changed for it."""
-        if message.opens or self._is_moving or any(event.kind is Kind.VOLUME for event in message.events):
-            self._tell(message.view)
+        """Send each node its orders if they have changed."""
+        is_waiting = self._has_orders or not self._wants_reports
+        has_upgraded = any(event.kind is Kind.NODE and event.alters(Node, _get_version) for event in message.events)
+        is_relevant = any(event.kind is Kind.VOLUME for event in message.events) or (is_waiting and has_upgraded)
+        if message.opens or self._has_orders or is_relevant:
+            self._send_orders(message.view)
 
     @on(api.FollowVolumeTasks)
     def follow(self, request: api.FollowVolumeTasks, turn: StreamTurn[api.VolumeTasks]) -> None:
-        """Send the node its tasks from now on."""
+        """Send the node its orders from now on."""
         self._add_follower(self._caller(turn), turn.sink)
-        self._tell(self._local())
+        self._send_orders(self._local())
 
-    def _tell_again(self) -> None:
-        """Repeat to each node what it has to do."""
+    def _repeat_orders(self) -> None:
         self._sent.clear()
-        self._tell(self._local())
-        self.after(SIGN_S, self._tell_again)
+        self._send_orders(self._local())
+        self.after(SIGN_S, self._repeat_orders)
 
-    def _tell(self, view: StoreView) -> None:
-        tasks = tasks_by_node(view)
-        self._is_moving = bool(tasks)
+    def _send_orders(self, view: StoreView) -> None:
+        orders = tasks_by_node(view)
+        self._has_orders = bool(orders)
+        self._wants_reports = self._wants_reports or managers_support(view, VOLUME_GENERATIONS)
+        nothing = api.VolumeTasks(wants_report=self._wants_reports)
         for node in list(self._followers):
-            self._send(node, tasks.get(node, api.VolumeTasks()))
+            self._send(node, evolve(orders[node], wants_report=self._wants_reports) if node in orders else nothing)
+
+    @on(api.ReportDirectories)
+    def store_directories(self, request: api.ReportDirectories, turn: Turn[None]) -> None:
+        """Store a node's directories, and what follows from them."""
+        node_id, directories = self._caller(turn), check_directories(request.directories)
+
+        def decide(view: StoreView) -> Group:
+            node = view.node(node_id)
+            if node is None or not managers_support(view, VOLUME_GENERATIONS):
+                return ()
+            return apply_report(view, node, directories, self._clock.now(), self._manager.entropy)
+
+        self._record(turn, decide)
+
+    @on(api.AdmitTask)
+    def admit(self, request: api.AdmitTask, turn: Turn[api.Admission]) -> None:
+        """Decide whether a task may start on what its node has."""
+        node_id, directories = self._caller(turn), check_directories(request.directories)
+
+        def decide(view: StoreView) -> tuple[Group, api.Admission]:
+            node, task = view.node(node_id), view.task(request.task_id)
+            if node is None or task is None or task.node_id != node_id:
+                return (), api.Admission("the managers do not know this task")
+            if not managers_support(view, VOLUME_GENERATIONS):
+                return (), api.Admission()
+            now, ids = self._clock.now(), self._manager.entropy
+            decision = admit_task(view, node, task, directories, now, ids, is_starting=request.is_starting)
+            promotions = tuple([build_promotion_order(name, home) for name, home in decision.promotions])
+            return decision.changes, api.Admission(decision.wait_reason, promotions)
+
+        self._record_and_reply(turn, decide)
+
+    @on(api.ReportOrderFailed)
+    def store_failure(self, request: api.ReportOrderFailed, turn: Turn[None]) -> None:
+        """Store why a node could not supersede, promote or delete a directory."""
+        node, report = self._caller(turn), evolve(request, error=bounded_text(request.error))
+        self._record(turn, lambda view: record_order_failure(view, node, report, self._clock.now()))
 
     @on(api.ReportVolumeCopied)
-    def report(self, request: api.ReportVolumeCopied, turn: Turn[None]) -> None:
-        """Store that a node has got everything, or why not."""
+    def store_pass(self, request: api.ReportVolumeCopied, turn: Turn[None]) -> None:
+        """Store that the target of a move has finished a step, or why not."""
         node, error = self._caller(turn), bounded_text(request.error)
 
         def decide(view: StoreView) -> Group:
             volume = view.volumes.named(request.volume)
             if volume is None or volume.move is None or volume.move.target != node:
                 return ()
-            return with_others(view, volume, copied(view, volume, request.ticket, request.step, error))
+            return store_volume(
+                volume, apply_pass_report(volume, request.ticket, request.step, self._clock.now(), error)
+            )
 
         self._record(turn, decide)
 
     @on(api.ReportCopyKept)
-    def kept(self, request: api.ReportCopyKept, turn: Turn[None]) -> None:
-        """Store that a node has a copy, or why not."""
+    def store_round(self, request: api.ReportCopyKept, turn: Turn[None]) -> None:
+        """Store that a node has a new replica, or why not."""
         node, error = self._caller(turn), bounded_text(request.error)
 
         def decide(view: StoreView) -> Group:
-            now = self._clock.now()
-            return kept(view, request.ticket, node, now, age_s=request.age_s, paused_s=request.paused_s, error=error)
+            ticket, now = request.ticket, self._clock.now()
+            if request.is_given_up:
+                return give_up_round(view, ticket, node, error, now)
+            return apply_round_report(
+                view, ticket, node, now, age_s=request.age_s, paused_s=request.paused_s, error=error
+            )
 
         self._record(turn, decide)
 
     @on(api.ReportCopyUsed)
-    def used(self, request: api.ReportCopyUsed, turn: Turn[None]) -> None:
-        """Store that a copy has taken the place of a lost volume, or why not."""
+    def store_failover(self, request: api.ReportCopyUsed, turn: Turn[None]) -> None:
+        """Store that a replica is in place of a lost volume, or why not."""
         node, error, is_gone = self._caller(turn), bounded_text(request.error), request.is_gone
         self._record(
-            turn, lambda view: recovered(view, request.moment, node, self._clock.now(), error, is_gone=is_gone)
+            turn,
+            lambda view: apply_failover_report(view, request.moment, node, self._clock.now(), error, is_gone=is_gone),
         )
 
     @on(api.ReportSetAside)
-    def set_aside(self, request: api.ReportSetAside, turn: Turn[None]) -> None:
-        """Store under which name a node keeps its former data, or why not."""
+    def store_set_aside(self, request: api.ReportSetAside, turn: Turn[None]) -> None:
+        """Store under which name a node keeps its former primary, or why it could not."""
         node, error = self._caller(turn), bounded_text(request.error)
         self._record(turn, lambda view: set_aside(view, request.volume, node, request.name, error))
 
 
-AnyTask: TypeAlias = api.VolumeTask | api.ArrivalTask | api.CopyTask | api.UseCopyTask | api.SetAsideTask
-
-
-def tasks_by_node(view: StoreView) -> dict[NodeId, api.VolumeTasks]:
-    """What each node has to do. A target gets its task once others can connect to the source."""
-    found: defaultdict[NodeId, list[AnyTask]] = defaultdict(list)
-    rounds: defaultdict[CopyRound, list[str]] = defaultdict(list)
-    recoveries: defaultdict[Recovery, list[str]] = defaultdict(list)
-    for volume in view.volumes.all():
-        move, copies = volume.move, volume.copies
-        waits = set[NodeId]()
-        for node, lost in returned(view, volume):
-            waits.add(node.id)
-            found[node.id].append(api.SetAsideTask(volume.name, lost.name))
-        if copies.round is not None:
-            rounds[evolve(copies.round, error="")].append(volume.name)
-        if copies.recovery is not None:
-            recoveries[evolve(copies.recovery, error="")].append(volume.name)
-        if move is not None:
-            found[move.source].append(api.VolumeTask(volume.name, move.ticket, move.step))
-            place = _place_of(view, move.source)
-            if place:  # a source that starts again sends everything again
-                found[move.target].append(api.ArrivalTask(volume.name))
-            has_work = move.step in (MoveStep.COPYING, MoveStep.LAST) and not move.is_whole
-            if place and has_work and move.target not in waits:
-                found[move.target].append(api.VolumeTask(volume.name, move.ticket, move.step, place))
-    for round, names in rounds.items():
-        task = api.CopyTask(tuple(names), round.ticket, round.target, round.base)
-        found[round.source].append(task)
-        if place := _place_of(view, round.source):
-            found[round.target].append(evolve(task, source=place))
-    for recovery, names in recoveries.items():
-        found[recovery.node_id].append(api.UseCopyTask(tuple(names), recovery.moment, day_of(recovery.began_at)))
-    return {id: _sorted(tasks) for id, tasks in found.items()}
-
-
-def _sorted(tasks: Iterable[AnyTask]) -> api.VolumeTasks:
-    return api.VolumeTasks(
-        tuple([task for task in tasks if isinstance(task, api.VolumeTask)]),
-        tuple([task for task in tasks if isinstance(task, api.CopyTask)]),
-        tuple([task for task in tasks if isinstance(task, api.UseCopyTask)]),
-        tuple([task for task in tasks if isinstance(task, api.SetAsideTask)]),
-        tuple([task for task in tasks if isinstance(task, api.ArrivalTask)]),
-    )
-
-
-def _place_of(view: StoreView, id: NodeId) -> str:
-    """host:port at which others get a node's volumes. Empty while they cannot connect."""
-    node = view.node(id)
-    port = 0 if node is None else node.description.images_port
-    return join_address(address_of(node), port) if node is not None and port else ""
+def _get_version(node: Node) -> int:
+    return node.description.version

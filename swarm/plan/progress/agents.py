@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
-from swarm.model.changes import Advance, Group, Update
+from swarm.model.changes import Advance
 from swarm.model.events import Event
 from swarm.model.ids import TaskId
-from swarm.model.objects import Task, TaskStatus, Volume
-from swarm.model.states import MoveStep, NodeState, TaskState
+from swarm.model.objects import Task, TaskStatus
+from swarm.model.states import NodeState, TaskState
 from swarm.plan.nodes.assignments import as_sent
 from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.slices import Slices
-from swarm.plan.volumes.failover import recovered
-from swarm.plan.volumes.migration import copied
+from swarm.plan.volumes.forecast import assume_node_reports
 
 SLICE = 500
 """Tasks that move in one slice: a few milliseconds."""
@@ -35,8 +34,7 @@ class Agents:
         """Have every task reach its desired state, and every volume that moves its target. Returns whether any did."""
         rehearsal, due = self._rehearsal, [*self._due]
         self._due.clear()
-        copies = [(Update(volume),) for volume in self._copied()]
-        reports = [*copies, *self._promote_replicas()]
+        reports = assume_node_reports(rehearsal.store, rehearsal.now)
         if reports:
             rehearsal.commit(reports)
         has_moved = bool(reports)
@@ -47,25 +45,6 @@ class Agents:
                 has_moved = True
             yield
         return has_moved
-
-    def _copied(self) -> Iterator[Volume]:
-        store = self._rehearsal.store
-        for volume in store.volumes.all():
-            move = volume.move
-            if move is not None and move.step in (MoveStep.COPYING, MoveStep.LAST) and not move.is_whole:
-                nodes = [store.node(id) for id in (move.source, move.target)]
-                if all(node is not None and node.status.state is NodeState.READY for node in nodes):
-                    yield copied(store, volume, move.ticket, move.step)
-
-    def _promote_replicas(self) -> list[Group]:
-        """Return the transactions that complete every failover whose target is ready."""
-        store, now = self._rehearsal.store, self._rehearsal.now
-        recoveries = [volume.copies.recovery for volume in store.volumes.all() if volume.copies.recovery is not None]
-        return [
-            recovered(store, moment, node_id, now)
-            for moment, node_id in sorted({(each.moment, each.node_id) for each in recoveries})
-            if (node := store.node(node_id)) is not None and node.status.state is NodeState.READY
-        ]
 
     def _move(self, id: TaskId) -> Advance | None:
         store, now = self._rehearsal.store, self._rehearsal.now

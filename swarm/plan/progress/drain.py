@@ -12,7 +12,7 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.reports import DrainProgress
 from swarm.plan.volumes.left_behind import drain_warnings
-from swarm.plan.volumes.migration import moves_from
+from swarm.plan.volumes.migration import find_drain_moves
 
 BLOCKED_MAX = 5
 """Most distinct reasons that are reported; more would not fit on a screen."""
@@ -61,7 +61,12 @@ def _describe_migrations(view: StoreView, node: Node, *, is_idle: bool) -> list[
     if is_idle and not found:
         # The client starts to watch before the planner has reacted to the drain. Without this, a node that has only idle
         # volumes would count as drained in that window.
-        return [f"volume {volume.name} is about to move" for volume, _ in moves_from(view, [node])]
+        pending = [volume for move in find_drain_moves(view) for volume in move.volumes if volume.nodes == [node.id]]
+        return [
+            f"volume {one.name} is about to move"
+            + (f" (last try: {one.move_failure.error})" if one.move_failure else "")
+            for one in pending
+        ]
     return found
 
 

@@ -15,7 +15,8 @@ from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import MoveStep
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.placement import Stay, node_of
+from swarm.plan.volumes.directories import node_of
+from swarm.plan.volumes.placement import Stay
 
 WRONG_NODE = "would have another network"
 

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from swarm.model.copies import OnLoss
 from swarm.model.ids import ServiceId, Slot
-from swarm.model.mounts import local_volumes, volume_names
+from swarm.model.mounts import owned_volumes, volume_names
 from swarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.store.view import StoreView
 
 
 def find_unprotected_volumes(view: StoreView, service_id: ServiceId, spec: ServiceSpec) -> list[str]:
     """Return the sorted names of the volumes with `--on-loss copy` that the spec mounts without `--at-most-one`."""
-    sources = local_volumes(spec)
+    sources = owned_volumes(spec)
     if spec.at_most_one or not sources:
         return []
     automatic = {volume.name for volume in view.volumes.all() if volume.copies.rule.on_loss is OnLoss.COPY}
@@ -24,7 +24,8 @@ def find_unprotected_volumes(view: StoreView, service_id: ServiceId, spec: Servi
         return []
     # A source such as `data-{{.Task.Slot}}` names a different volume in each slot.
     slots = _list_slots(spec) if any("{{" in source for source in sources) else range(1, 2)
-    return sorted({name for slot in slots for name in volume_names(spec, service_id, Slot(slot))} & automatic)
+    mounted = [volume_names(spec, service_id, Slot(slot)) for slot in slots]
+    return sorted({name for names in mounted for name, source in names.items() if source in sources} & automatic)
 
 
 def find_newly_unprotected_volume(view: StoreView, service_id: ServiceId, spec: ServiceSpec) -> str | None:

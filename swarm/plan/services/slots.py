@@ -24,8 +24,9 @@ from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.keys import ON_NODE, SlotId, slot_key, tasks_of
 from swarm.plan.services.restart import judge
 from swarm.plan.slices import Slices
+from swarm.plan.volumes.directories import node_of
 from swarm.plan.volumes.local_state import local_state
-from swarm.plan.volumes.placement import has_written, node_of, volumes_of
+from swarm.plan.volumes.placement import has_written, volumes_of
 
 RANKED_A_TURN = 20_000
 """Most slots of which one turn finds out which have to go: about 5 ms."""

@@ -12,9 +12,10 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.fencing import is_fenced
-from swarm.plan.volumes.failover import lost_home, newest
+from swarm.plan.volumes.directories import node_of
+from swarm.plan.volumes.failover import is_too_old, lost_home, newest
 from swarm.plan.volumes.groups import group_of
-from swarm.plan.volumes.placement import node_of
+from swarm.plan.volumes.placement import find_blocking_problem
 from swarm.plan.volumes.replication import common_copies, rule_of
 
 
@@ -29,10 +30,14 @@ class Loss:
 
 
 def loss_of(view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slot, now: Instant) -> Loss | None:
-    """Which of a slot's volumes is lost; None if none is."""
+    """Describe the first of a slot's volumes that is lost or cannot be trusted; None if all are available."""
     for name in volume_names(spec, service_id, slot):
         volume = view.volumes.named(name)
-        if volume is not None and volume.copies.recovery is None and lost_home(view, volume) is not None:
+        if volume is None or volume.copies.recovery is not None:
+            continue
+        if problem := find_blocking_problem(view, volume):
+            return Loss(problem.text, problem.remedy)
+        if lost_home(view, volume) is not None:
             return _loss(view, volume, now)
     return None
 
@@ -51,7 +56,8 @@ def _loss(view: StoreView, volume: Volume, now: Instant) -> Loss:
         )
     copy = max(kept, key=lambda copy: copy.at)
     text += f"; newest copy: {copy.hostname}, {span(now - copy.at)} old"
-    if newest(view, group) is None:
+    usable = newest(view, group)
+    if usable is None:
         return Loss(text, f"bring node {where} or {copy.hostname} back")
     if node is None and not home.is_given_up:
         return Loss(
@@ -59,7 +65,9 @@ def _loss(view: StoreView, volume: Volume, now: Instant) -> Loss:
         )
     if node is None or is_fenced(node):
         return Loss(text, "")
-    if rule_of(group).on_loss is OnLoss.COPY:
+    if rule_of(group).on_loss is OnLoss.COPY and is_too_old(view, group, usable):
+        text += f", which is more than --copy-max-age allows ({span(rule_of(group).effective_max_age_s)})"
+    elif rule_of(group).on_loss is OnLoss.COPY:
         return Loss(f"{text}, from which it starts once {where} has surely ended its tasks", "")
     return Loss(
         text, f"bring node {where} back; or, if it is off, run `swarm node fence {where}`, and it starts from the copy"

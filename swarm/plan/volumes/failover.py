@@ -17,16 +17,20 @@ from attrs import evolve
 
 from swarm.model.changes import Group, Update
 from swarm.model.copies import Copy, LostData, OnLoss, Recovery
-from swarm.model.ids import Instant, NodeId
+from swarm.model.ids import Ids, Instant, NodeId
 from swarm.model.objects import Home, Node, Volume
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volume_markers import Promotion, PromotionSource
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.directories import find_snapshot, node_of, writes_markers
 from swarm.plan.volumes.groups import group_of
-from swarm.plan.volumes.placement import node_of, unfinished, wanted_with
+from swarm.plan.volumes.promotion import derive_from_choice, replace_homes
+from swarm.plan.volumes.readiness import find_problem
 from swarm.plan.volumes.replication import common_copies, rule_of
 from swarm.plan.volumes.targets import can_keep
+from swarm.plan.volumes.users import unfinished_tasks, wanted_tasks
 
 LOST_MAX = 5
 """So many earlier losses of a volume are remembered."""
@@ -40,19 +44,40 @@ def lost_home(view: StoreView, volume: Volume) -> Home | None:
     return volume.homes[0] if node is None or node.status.state is NodeState.DOWN else None
 
 
-def next_recovery(view: StoreView, group: Sequence[Volume], now: Instant) -> Group:
-    """The changes that begin or end the use of copies of volumes that are used together."""
+def next_recovery(view: StoreView, group: Sequence[Volume], now: Instant, ids: Ids) -> Group:
+    """Return the changes that begin or cancel the failover of volumes that are used together."""
     is_lost = all(lost_home(view, volume) is not None for volume in group)
     recovery = next((volume.copies.recovery for volume in group if volume.copies.recovery is not None), None)
     if recovery is not None:
-        goes_on = is_lost and can_keep(view.node(recovery.node_id))
-        return () if goes_on else _with_recovery(group, None)
+        if is_lost and can_keep(view.node(recovery.node_id)):
+            return ()
+        return tuple([Update(evolve(volume, copies=evolve(volume.copies, recovery=None))) for volume in group])
     if not is_lost or not all(_is_free(view, volume, rule_of(group).on_loss) for volume in group):
         return ()
-    if not any(task.status.state <= TaskState.PENDING for volume in group for task in wanted_with(view, volume.name)):
+    if any(find_problem(view, volume) for volume in group):
+        return ()  # a node may have newer data than the primary node had
+    if not any(task.status.state <= TaskState.PENDING for volume in group for task in wanted_tasks(view, volume.name)):
         return ()
     copy = newest(view, group)
-    return () if copy is None else _with_recovery(group, Recovery(copy.node_id, copy.moment, now))
+    return () if copy is None or is_too_old(view, group, copy) else _start_failover(view, group, copy, now, ids)
+
+
+def is_too_old(view: StoreView, group: Sequence[Volume], copy: Copy) -> bool:
+    """Return whether an automatic failover to this replica would lose more than the rule allows.
+
+    The limit does not apply once an operator has fenced or removed the node: these commands show the age first.
+    """
+    node = node_of(view, group[0].homes[0])
+    return node is not None and not is_fenced(node) and node.status.since - copy.at > rule_of(group).effective_max_age_s
+
+
+def _start_failover(view: StoreView, group: Sequence[Volume], copy: Copy, now: Instant, ids: Ids) -> Group:
+    has_markers = writes_markers(view.node(copy.node_id))
+    changes = list[Update]()
+    for volume in group:
+        recovery = Recovery(copy.node_id, copy.moment, now, successor=ids.new() if has_markers else "")
+        changes.append(Update(evolve(volume, copies=evolve(volume.copies, recovery=recovery))))
+    return tuple(changes)
 
 
 def _is_free(view: StoreView, volume: Volume, on_loss: OnLoss) -> bool:
@@ -60,7 +85,7 @@ def _is_free(view: StoreView, volume: Volume, on_loss: OnLoss) -> bool:
     home = volume.homes[0]
     node = node_of(view, home)
     is_off = home.is_given_up if node is None else is_fenced(node) or on_loss is OnLoss.COPY
-    return is_off and not unfinished(view, volume.name)
+    return is_off and not unfinished_tasks(view, volume.name)
 
 
 def newest(view: StoreView, group: Sequence[Volume]) -> Copy | None:
@@ -70,7 +95,7 @@ def newest(view: StoreView, group: Sequence[Volume]) -> Copy | None:
     return max(usable, key=lambda copy: copy.at, default=None)
 
 
-def recovered(
+def apply_failover_report(
     view: StoreView, moment: str, target: NodeId, now: Instant, error: str = "", *, is_gone: bool = False
 ) -> Group:
     """The changes after a node has told that its copy is in place, or why not. Nothing if it comes late or twice.
@@ -89,11 +114,36 @@ def recovered(
         if error:
             changes.append(Update(evolve(volume, copies=evolve(copies, recovery=evolve(recovery, error=error)))))
             continue
-        name = f"{volume.name}.lost-{day_of(now)}"
-        lost = [LostData(home.node_id, home.hostname, name) for home in volume.homes]
-        copies = evolve(copies, recovery=None, kept=kept, lost=(*copies.lost, *lost)[-LOST_MAX:])
-        changes.append(Update(evolve(volume, homes=(Home(target, node_name(view, target)),), copies=copies)))
+        changes.append(Update(_complete_failover(view, volume, recovery, now)))
     return tuple(changes)
+
+
+def _complete_failover(view: StoreView, volume: Volume, recovery: Recovery, now: Instant) -> Volume:
+    home = Home(recovery.node_id, node_name(view, recovery.node_id))
+    if recovery.successor:
+        replica = find_snapshot(volume, recovery.node_id, recovery.moment)
+        generation = derive_from_choice(volume, volume.homes, replica, recovery.moment, recovery.successor)
+        home = evolve(
+            home, generation=generation, promotion=Promotion(PromotionSource.DIRECTORY, token=recovery.successor)
+        )
+    name = name_lost_volume(volume.name, now)
+    lost = [
+        LostData(old.node_id, old.hostname, name, token=_find_marked_token(old)) for old in volume.homes if old.node_id
+    ]
+    after = replace_homes(volume, (home,))
+    return evolve(after, copies=evolve(after.copies, lost=(*after.copies.lost, *lost)[-LOST_MAX:]))
+
+
+def _find_marked_token(home: Home) -> str:
+    """Return the token that the home's directory had when its node was last heard."""
+    if home.generation is None:
+        return ""
+    return home.generation.token if home.promotion is None else home.promotion.token
+
+
+def name_lost_volume(name: str, now: Instant) -> str:
+    """Return the name under which a node keeps replaced data: `pgdata.lost-2026-12-24`."""
+    return f"{name}.lost-{day_of(now)}"
 
 
 def set_aside(view: StoreView, name: str, target: NodeId, kept_as: str, error: str = "") -> Group:
@@ -138,21 +188,17 @@ def given_up(view: StoreView, node: Node) -> Group:
     return tuple([Update(evolve(volume, homes=(home,))) for volume, home in homes])
 
 
-def started_from_copy(view: StoreView, volume: Volume, target: Node, now: Instant) -> Group:
+def fail_over_to(view: StoreView, volume: Volume, target: Node, now: Instant, ids: Ids) -> Group:
     """The changes that put the copy on `target` in the place of a volume whose node has left. Empty if that cannot be."""
     group = group_of(view, volume)
     copy = next((copy for copy in common_copies(group) if copy.node_id == target.id), None)
     has_left = all(len(one.homes) == 1 and node_of(view, one.homes[0]) is None for one in group)
     if copy is None or not has_left or not can_keep(target):
         return ()
-    return _with_recovery(group, Recovery(copy.node_id, copy.moment, now))
+    return _start_failover(view, group, copy, now, ids)
 
 
 def is_of(view: StoreView, lost: LostData, id: NodeId) -> bool:
     """Whether this node has the data. It may have joined again under its name."""
     node = node_of(view, lost)
     return id in (lost.node_id, None if node is None else node.id)
-
-
-def _with_recovery(group: Iterable[Volume], recovery: Recovery | None) -> Group:
-    return tuple([Update(evolve(volume, copies=evolve(volume.copies, recovery=recovery))) for volume in group])

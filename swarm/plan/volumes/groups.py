@@ -17,16 +17,29 @@ def group_of(view: StoreView, volume: Volume) -> tuple[Volume, ...]:
         for found in _uses(view, new.pop()):
             new += found - names
             names |= found
-    return tuple([one for name in sorted(names) if (one := view.volumes.named(name)) is not None])
+    stored = [view.volumes.named(name) for name in sorted(names)]
+    return tuple([one for one in stored if one is not None and (not one.is_unlisted or one.name == volume.name)])
 
 
 def _uses(view: StoreView, name: str) -> Iterator[frozenset[str]]:
     """The volumes of each slot that has this one."""
     for service in services_with(view, name):
-        for slot in {Slot(1), *view.slots_of_service(service.id)}:
-            found = frozenset(volume_names(service.spec, service.id, slot))
-            if name in found:
-                yield found
+        yield from (names for names in _names_by_slot(view, service) if name in names)
+
+
+def _names_by_slot(view: StoreView, service: Service) -> Iterator[frozenset[str]]:
+    for slot in {Slot(1), *view.slots_of_service(service.id)}:
+        yield frozenset(volume_names(service.spec, service.id, slot))
+
+
+def services_using(view: StoreView, *names: str) -> list[Service]:
+    """Return the services whose current spec mounts one of these volumes in some slot, sorted by id."""
+    candidates = {service.id: service for name in names for service in services_with(view, name)}
+    return [
+        service
+        for _, service in sorted(candidates.items())
+        if any(not mounted.isdisjoint(names) for mounted in _names_by_slot(view, service))
+    ]
 
 
 def services_with(view: StoreView, name: str) -> list[Service]:

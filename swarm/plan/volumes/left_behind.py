@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.model.ids import NodeId, Slot
-from swarm.model.mounts import volume_names
+from swarm.model.ids import NodeId
 from swarm.model.objects import Task, Volume
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name, task_name
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.groups import services_with
+from swarm.plan.volumes.groups import services_using
 from swarm.plan.volumes.local_state import LocalState, untracked_state
+from swarm.plan.volumes.migration import check_source
 from swarm.plan.volumes.placement import has_written
 from swarm.plan.wording import listed
 
@@ -66,12 +66,9 @@ def _explain_stay(view: StoreView, volume: Volume, node_id: NodeId) -> str:
         return "each of its nodes has separate data"
     if node is None or node.status.state is NodeState.DOWN:
         return "the node is down"
-    is_used = any(
-        volume.name in volume_names(service.spec, service.id, slot)
-        for service in services_with(view, volume.name)
-        for slot in {Slot(1), *view.slots_of_service(service.id)}
-    )
-    return "no other node can take it" if is_used else "no service uses it"
+    if not services_using(view, volume.name):
+        return "no service uses it"
+    return check_source(view, volume) or "no other node can take it"
 
 
 def _untracked_on(view: StoreView, node_id: NodeId) -> Iterator[tuple[Task, LocalState]]:

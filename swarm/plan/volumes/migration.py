@@ -1,128 +1,249 @@
-"""Decides on each step of a volume's move from one node to another. Pure.
+"""Decides each step of a volume's move from one node to another. Pure.
 
-    copying -> copied -> stopping -> last -> (gone, and the data are on the target)
+    copying -> copied -> stopping -> last -> (the target is the primary node)
+                            |          |
+                            +----------+-- an error or the deadline: aborted, and the tasks restart at the source
 
-The data are copied while tasks use them. Then the tasks stop, what has changed since is copied, and they start on the
-target. Volumes that a task uses together take the steps together, so that it stops once, and all arrive or none does.
-
-No program writes while the last changes are copied, and none on the source afterwards: `last` begins when the store has no
-unfinished task with the volume, and it counts only if there is still none. Between, the scheduler places none. A move ends
-without effect when one of its nodes is lost; the data are then where they were.
+The data is copied while tasks use it. Then the tasks stop, the final pass copies what has changed, the source is marked
+superseded, and one transaction makes the target the primary node. Volumes that are used together take the steps together, so
+their tasks stop once, and either all of them arrive or none does.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from swarm.model.changes import Advance, Group, Update
-from swarm.model.ids import Instant, NodeId
+from swarm.model.ids import NEVER, Ids, Instant, NodeId
 from swarm.model.mounts import volume_names
 from swarm.model.objects import Home, Move, Node, Task, Volume
 from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.specs import ContainerSpec, ReplicatedJob
 from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volume_markers import Promotion, PromotionSource, continue_generation, start_generation
+from swarm.model.volumes import MoveFailure
 from swarm.plan.aside import about
-from swarm.plan.volumes.groups import group_of
-from swarm.plan.volumes.placement import unfinished
-from swarm.plan.volumes.targets import Targets, can_move
+from swarm.plan.volumes.directories import find_directory, writes_markers
+from swarm.plan.volumes.groups import group_of, services_using
+from swarm.plan.volumes.readiness import find_problem, is_unused
+from swarm.plan.volumes.targets import MoveTargets, can_keep
+from swarm.plan.volumes.users import unfinished_tasks
+
+FINAL_PASS_S_MIN = 90.0
+FINAL_PASS_S_MAX = 900.0
+"""Between these bounds, the stop and the final pass may take as long as the move has taken so far, plus the stop grace period."""
+ERROR_GRACE_S = 20.0
+"""How long a final pass may keep failing. That covers the restart of a daemon or an engine."""
+RETRY_S = 60.0
+RETRY_S_MAX = 3600.0
+"""After an aborted move, a drain waits `RETRY_S`, doubled for each further one up to this."""
+_STOPPED_STEPS = (MoveStep.STOPPING, MoveStep.LAST)
 
 
-def begun(volume: Volume, target: NodeId, ticket: str, now: Instant, *, is_drain: bool = False) -> Volume:
-    """The volume with a new move from its only home."""
+@frozen
+class Step:
+    """What follows for volumes that move together."""
+
+    changes: Group = ()
+    wake_at: Instant | None = None
+
+
+def start_move(
+    view: StoreView, volume: Volume, target: NodeId, now: Instant, ids: Ids, *, is_drain: bool = False
+) -> Volume:
+    """Return the volume with a new move from its only home."""
     (home,) = volume.homes
-    return evolve(volume, move=Move(home.node_id, target, ticket, started_at=now, is_drain=is_drain))
+    has_markers = home.generation is not None or writes_markers(view.node(target))
+    move = Move(
+        home.node_id, target, ids.new(), started_at=now, is_drain=is_drain, successor=ids.new() if has_markers else ""
+    )
+    return evolve(volume, move=move)
 
 
-def next_step(view: StoreView, volume: Volume) -> Group:
-    """What the store's state asks for now; nothing while a node copies."""
+def check_source(view: StoreView, volume: Volume) -> str:
+    """Return why a volume cannot move at all; empty if it can."""
+    if not volume.homes or (is_unused(volume.homes[0]) and find_directory(volume, volume.homes[0].node_id) is None):
+        return f"volume {volume.name} has no data yet"
+    if len(volume.homes) != 1:
+        return f"volume {volume.name} has data of its own on {len(volume.homes)} nodes, which its tasks use already"
+    if problem := find_problem(view, volume):
+        return problem.text
+    source, name = view.node(volume.homes[0].node_id), volume.homes[0].hostname
+    if is_lost(source):
+        return f"volume {volume.name} is on {name}, which {'left the cluster' if source is None else 'is down'}"
+    return "" if can_keep(source) else f"node {name} cannot move volumes: it is down, older, or has no Docker Engine"
+
+
+def plan_step(view: StoreView, volume: Volume, now: Instant) -> Step:
+    """Return the next step for the volume and for those that move with it; nothing while a node is copying."""
+    group = find_moving_together(view, volume)
+    moves = [one.move for one in group if one.move is not None]
+    if not moves:
+        return Step()
+    if moves[0].is_drain and not _is_drained(view.node(moves[0].source)):
+        return Step(tuple([Update(cancel_move(one)) for one in group]))
+    if all(_has_arrived(view, one) for one in group) and not _find_lost_node(view, moves[0]):
+        return Step(tuple([Update(_complete_move(view, one)) for one in group]))
+    if error := _find_reason_to_abort(view, group, now):
+        return Step(tuple([Update(_abort_move(one, error, now)) for one in group]))
+    if any(move.step is MoveStep.COPYING for move in moves):
+        return Step()
+    writers = list({task.id: task for one in group for task in unfinished_tasks(view, one.name)}.values())
+    if any(move.step is MoveStep.COPIED for move in moves):
+        if moves[0].is_drain and any(_is_running_job(view, task) for task in writers):
+            return Step()  # a drain lets jobs finish
+        deadline = _compute_deadline(view, moves[0], writers, now)
+        waiting = [one for one in group if one.move is not None and one.move.step is MoveStep.COPIED]
+        return Step(tuple([Update(_with_move(one, step=MoveStep.STOPPING, deadline=deadline)) for one in waiting]))
+    deadline_at = min((move.deadline for move in moves if move.deadline), default=None)
+    return Step(_stop_or_copy(view, group, writers), deadline_at)
+
+
+def _stop_or_copy(view: StoreView, group: Sequence[Volume], writers: Sequence[Task]) -> Group:
+    """Stop the tasks, and begin the final pass once none is left."""
+    if not writers:
+        stopped = [one for one in group if one.move is not None and one.move.step is MoveStep.STOPPING]
+        return tuple([Update(_with_move(one, step=MoveStep.LAST, error="")) for one in stopped])
+    move = group[0].move
+    assert move is not None, "the group moves"
+    reason = Reason(ReasonCode.CONSTRAINT, f"volume {group[0].name} moves to {node_name(view, move.target)}")
+    # A task may have been assigned just before the stop. Admission keeps it from starting; without markers it may have written.
+    repeated = [one for one in group if one.move and one.move.step is MoveStep.LAST and one.homes[0].generation is None]
+    return (
+        *[Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in writers if task.is_live],
+        *[Update(_with_move(one, step=MoveStep.STOPPING, error="", is_whole=False)) for one in repeated],
+    )
+
+
+def _compute_deadline(view: StoreView, move: Move, writers: Iterable[Task], now: Instant) -> Instant:
+    runtimes = [spec.task.runtime for task in writers if (spec := view.spec_of(task)) is not None]
+    grace_s = max((one.stop_grace_s or 0.0 for one in runtimes if isinstance(one, ContainerSpec)), default=0.0)
+    return Instant(now + grace_s + min(max(now - move.started_at, FINAL_PASS_S_MIN), FINAL_PASS_S_MAX))
+
+
+def _is_running_job(view: StoreView, task: Task) -> bool:
+    spec, node = view.spec_of(task), view.node(task.node_id)
+    is_job = spec is not None and isinstance(spec.mode, ReplicatedJob)
+    has_started = task.is_live and task.status.state >= TaskState.STARTING
+    return is_job and has_started and node is not None and not node.spec.stops_stuck
+
+
+def _find_lost_node(view: StoreView, move: Move) -> NodeId | None:
+    return next((id for id in (move.source, move.target) if is_lost(view.node(id))), None)
+
+
+def _find_reason_to_abort(view: StoreView, group: Iterable[Volume], now: Instant) -> str:
+    for volume in group:
+        move = volume.move
+        assert move is not None, "the group moves"
+        if lost := _find_lost_node(view, move):
+            return f"node {node_name(view, lost)} is down or has left the cluster"
+        if problem := find_problem(view, volume):
+            return problem.text
+        if move.deadline != NEVER and now >= move.deadline:
+            late = (
+                "its tasks did not stop in time" if move.step is MoveStep.STOPPING else "the final pass took too long"
+            )
+            return move.error or late
+    return ""
+
+
+def _has_arrived(view: StoreView, volume: Volume) -> bool:
+    """Return whether the target has all of the data, and the source can no longer be mistaken for the primary."""
+    move = volume.move
+    if move is None or not move.is_whole or unfinished_tasks(view, volume.name):
+        return False
+    if volume.homes[0].generation is None or not move.successor:
+        return True
+    source = find_directory(volume, move.source)
+    return source is not None and source.marker.successor == move.successor
+
+
+def _complete_move(view: StoreView, volume: Volume) -> Volume:
+    move, before = volume.move, volume.homes[0].generation
+    assert move is not None, "only a volume that moves arrives"
+    home = Home(move.target, node_name(view, move.target))
+    if move.successor and writes_markers(view.node(move.target)):
+        generation = start_generation(move.successor) if before is None else continue_generation(before, move.successor)
+        home = evolve(home, generation=generation, promotion=Promotion(PromotionSource.DIRECTORY, token=move.successor))
+    return evolve(volume, homes=(home,), move=None, move_failure=None, verification=None)
+
+
+def cancel_move(volume: Volume) -> Volume:
+    """Return the volume without its move. The data stays at the source."""
     move = volume.move
     if move is None:
-        return ()
-    if any(is_lost(view.node(id)) for id in (move.source, move.target)):
-        return (Update(evolve(volume, move=None)),)
-    if move.is_drain and move.step in (MoveStep.COPYING, MoveStep.COPIED) and not _is_drained(view.node(move.source)):
-        return (Update(evolve(volume, move=None)),)
-    if move.step is MoveStep.COPIED and all(
-        other.move is None or other.move.step is not MoveStep.COPYING for other in together(view, volume)
-    ):
-        return (_at(volume, MoveStep.STOPPING),)
-    if move.step is MoveStep.STOPPING:
-        writers = unfinished(view, volume.name)
-        if not writers:
-            return (_at(volume, MoveStep.LAST),)
-        text = f"volume {volume.name} moves to {node_name(view, move.target)}"
-        reason = Reason(ReasonCode.CONSTRAINT, text)
-        return tuple([Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in writers if task.is_live])
-    if move.is_whole and unfinished(view, volume.name):
-        return (_at(volume, MoveStep.STOPPING),)
-    if move.is_whole and all(_is_ready(view, other) for other in _on_its_way(view, volume)):
-        return (Update(_arrived(view, volume)),)
-    return ()
+        return volume
+    home = volume.homes[0]
+    if not move.is_whole or home.generation is None or not move.successor:
+        return evolve(volume, move=None)
+    # The order to supersede the source may have been carried out, or may still be on its way. A new generation reverses the
+    # former and defeats the latter, because that order names the old token.
+    generation = continue_generation(home.generation, f"{move.successor}-aborted")
+    promotion = Promotion(PromotionSource.DIRECTORY, token=home.generation.token)
+    return evolve(volume, homes=(evolve(home, generation=generation, promotion=promotion),), move=None)
 
 
-def copied(view: StoreView, volume: Volume, ticket: str, step: MoveStep, error: str = "") -> Volume:
-    """The volume after the target has told that it has copied everything in this step, or why it could not.
+def _abort_move(volume: Volume, error: str, now: Instant) -> Volume:
+    move, earlier = volume.move, volume.move_failure
+    assert move is not None, "only a move is aborted"
+    count = (0 if earlier is None else earlier.count) + (move.step in _STOPPED_STEPS)
+    return evolve(cancel_move(volume), move_failure=MoveFailure(move.target, error, now, count))
 
-    What comes late or twice changes nothing.
-    """
+
+def apply_pass_report(volume: Volume, ticket: str, step: MoveStep, now: Instant, error: str = "") -> Volume:
+    """Return the volume after the target has finished this step, or has failed. A late or repeated report changes nothing."""
     move = volume.move
-    if move is None or (move.ticket, move.step) != (ticket, step):
+    if move is None or (move.ticket, move.step) != (ticket, step) or move.is_whole:
         return volume
     if error:
-        return evolve(volume, move=evolve(move, error=error))
+        return record_move_error(volume, error, now)
     if step is MoveStep.COPYING:
-        return evolve(volume, move=evolve(move, step=MoveStep.COPIED, error=""))
-    if step is not MoveStep.LAST:
-        return volume
-    if unfinished(view, volume.name):  # it was given its node just before the move stopped all
-        return evolve(volume, move=evolve(move, step=MoveStep.STOPPING, is_whole=False))
-    if not all(_is_ready(view, other) for other in _on_its_way(view, volume)):
-        return evolve(volume, move=evolve(move, is_whole=True, error=""))
-    return _arrived(view, volume)
+        return _with_move(volume, step=MoveStep.COPIED, error="")
+    return _with_move(volume, is_whole=True, error="") if step is MoveStep.LAST else volume
 
 
-def with_others(view: StoreView, before: Volume, after: Volume) -> Group:
-    """The changes for what `copied` has returned. The last volume that arrives brings along those that have waited for it."""
-    if after == before:
-        return ()
-    others = _on_its_way(view, before) if after.move is None else []
-    return (Update(after), *[Update(_arrived(view, other)) for other in others if _is_ready(view, other)])
-
-
-def _on_its_way(view: StoreView, volume: Volume) -> list[Volume]:
-    """The other volumes that are used together with this one and move between the same nodes."""
-    move, others = volume.move, [one for one in together(view, volume) if one.name != volume.name]
-    assert move is not None, "only a volume that moves has a way"
-    return [one for one in others if one.move and (one.move.source, one.move.target) == (move.source, move.target)]
-
-
-def _is_ready(view: StoreView, volume: Volume) -> bool:
-    return volume.move is not None and volume.move.is_whole and not unfinished(view, volume.name)
-
-
-def _arrived(view: StoreView, volume: Volume) -> Volume:
+def record_move_error(volume: Volume, error: str, now: Instant) -> Volume:
+    """Return the volume with a node's error. While the service is stopped, an error brings the deadline forward."""
     move = volume.move
-    assert move is not None, "only a volume that moves arrives"
-    target = Home(move.target, node_name(view, move.target))
-    homes = [home for home in volume.homes if home.node_id not in (move.source, move.target)]
-    return evolve(volume, homes=(*homes, target), move=None)
+    assert move is not None, "only a move fails"
+    if move.step not in _STOPPED_STEPS:
+        return _with_move(volume, error=error)
+    soon = Instant(now + ERROR_GRACE_S)
+    return _with_move(volume, error=error, deadline=soon if move.deadline == NEVER else min(move.deadline, soon))
 
 
-def together(view: StoreView, volume: Volume) -> list[Volume]:
-    """The volumes that are used together with this one, which is among them: by tasks, and by services that have none now."""
-    names = {one.name for one in group_of(view, volume) if one.nodes == volume.nodes}
-    for task in unfinished(view, volume.name):
+def _with_move(volume: Volume, **changes: object) -> Volume:
+    assert volume.move is not None, "only a volume that moves takes a step"
+    return evolve(volume, move=evolve(volume.move, **changes))  # type: ignore[arg-type]  # the callers name fields of `Move`
+
+
+def find_colocated(view: StoreView, volume: Volume) -> list[Volume]:
+    """Return the volume and those on the same nodes that are used together with it, by services or by unfinished tasks."""
+    names = {one.name for one in group_of(view, volume)}
+    for task in unfinished_tasks(view, volume.name):
         spec = view.spec_of(task)
         if spec is not None:
             names.update(volume_names(spec, task.service_id, task.slot))
-    return [found for name in sorted(names) if (found := view.volumes.named(name)) is not None]
+    stored = [view.volumes.named(name) for name in sorted(names)]
+    return [one for one in stored if one is not None and one.nodes == volume.nodes]
+
+
+def find_moving_together(view: StoreView, volume: Volume) -> list[Volume]:
+    """Return the volumes that share this one's move, including itself; empty if it does not move."""
+    if volume.move is None:
+        return []
+    return [
+        one for one in find_colocated(view, volume) if one.move is not None and one.move.target == volume.move.target
+    ]
 
 
 def is_lost(node: Node | None) -> bool:
-    """Whether nothing can be copied from or to the node."""
+    """Return whether nothing can be copied from or to the node."""
     return node is None or node.status.state is NodeState.DOWN
 
 
@@ -130,43 +251,45 @@ def _is_drained(node: Node | None) -> bool:
     return node is not None and node.spec.availability is Availability.DRAIN
 
 
-# --- drained nodes -------------------------------------------------------------------------------------------------
-def moves_from(view: StoreView, nodes: Iterable[Node], aside: Collection[str] = ()) -> list[tuple[Volume, NodeId]]:
-    """The volumes that have to leave drained nodes since running tasks use them, and where each goes.
+@frozen
+class DrainMove:
+    """Volumes that have to leave a drained node together."""
 
-    A volume with other copies stays: its tasks go to those. Services in `aside` are left alone.
+    volumes: tuple[Volume, ...]
+    target: NodeId
+    not_before: Instant
+    """When the pause after an aborted move ends; NEVER if there is none."""
+
+
+def find_drain_moves(view: StoreView, aside: Collection[str] = ()) -> list[DrainMove]:
+    """Return the moves that drained nodes still need, and that have a target.
+
+    Every volume that a service uses moves, whether or not a task runs. One with data on several nodes stays, since its tasks can
+    go to the others. Volumes and services in `aside` are left alone.
     """
-    leaving: list[tuple[Task, list[Volume]]] = []
-    for node in nodes:
-        if _is_drained(node) and node.status.state is NodeState.READY and can_move(node):
-            tasks = (task for task in view.tasks_of_node(node.id) if task.service_id not in aside)
-            leaving += [(task, volumes) for task in tasks if (volumes := _movable(view, task))]
-    targets = Targets(view) if leaving else None
-    found: dict[str, tuple[Volume, NodeId]] = {}
-    for task, volumes in leaving:
-        assert targets is not None, "something has to leave"
-        with about(task.service_id):
-            shared = next((found[volume.name][1] for volume in volumes if volume.name in found), None)
-            target = shared or targets.best(task)
-            if target is not None:
-                targets.claim(task, target)
-                found.update({volume.name: (volume, target) for volume in volumes if shared is None})
-    return list(found.values())
+    found: list[DrainMove] = []
+    seen: set[str] = set(aside)
+    targets: MoveTargets | None = None
+    for volume in view.volumes.all():
+        if volume.name in seen or len(volume.homes) != 1 or not _is_drained(view.node(volume.homes[0].node_id)):
+            continue
+        with about(volume.name):
+            colocated = find_colocated(view, volume)
+            seen.update(one.name for one in colocated)
+            services = services_using(view, *(one.name for one in colocated))
+            if not services or any(service.id in aside for service in services):
+                continue
+            if any(one.move is not None or check_source(view, one) for one in colocated):
+                continue
+            targets = targets or MoveTargets(view)
+            if (target := targets.choose(colocated)) is not None:
+                targets.reserve(colocated, target)
+                found.append(DrainMove(tuple(colocated), target, max(map(_compute_retry_time, colocated))))
+    return found
 
 
-def _movable(view: StoreView, task: Task) -> list[Volume]:
-    """The volumes of a running task that are nowhere else, and those that are used together with them."""
-    spec = view.spec_of(task) if task.is_up else None
-    names = () if spec is None else volume_names(spec, task.service_id, task.slot)
-    volumes = [volume for name in names if (volume := view.volumes.named(name)) is not None]
-
-    def has_to_leave(volume: Volume) -> bool:
-        return volume.move is None and volume.nodes == [task.node_id]
-
-    found = {one.name: one for volume in filter(has_to_leave, volumes) for one in together(view, volume)}
-    return [*filter(has_to_leave, found.values())]
-
-
-def _at(volume: Volume, step: MoveStep) -> Update:
-    assert volume.move is not None, "only a volume that moves takes a step"
-    return Update(evolve(volume, move=evolve(volume.move, step=step, error="", is_whole=False)))
+def _compute_retry_time(volume: Volume) -> Instant:
+    failure = volume.move_failure
+    if failure is None or not failure.count:
+        return NEVER
+    return Instant(failure.at + min(RETRY_S * 2 ** min(failure.count - 1, 16), RETRY_S_MAX))

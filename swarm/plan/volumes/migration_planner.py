@@ -14,7 +14,7 @@ from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
-from swarm.plan.volumes.migration import begun, moves_from, next_step
+from swarm.plan.volumes.migration import find_drain_moves, find_moving_together, plan_step, start_move
 
 DRAINED = "*"
 """The key for all drained nodes. No volume has this name."""
@@ -60,6 +60,8 @@ class MovesPlanner:
                 *(memory.names if has_ended else ()),
                 *((DRAINED,) if memory.has_drained and not moves else ()),
             )
+        if event.kind is Kind.SERVICE and memory.has_drained:  # it may have begun to use a volume, or fit elsewhere now
+            return (DRAINED,)
         if event.kind is Kind.NODE and event.alters(Node, _counted):
             return (*memory.names, DRAINED)
         return ()
@@ -67,22 +69,32 @@ class MovesPlanner:
     def plan(self, view: StoreView, keys: Collection[str], memory: Moving, now: Instant, ids: Ids) -> Plan[Moving]:
         """The next step of each of these moves, each in its own group, and new moves from drained nodes."""
         groups: list[Group] = []
-        names, has_drained = set(memory.names), memory.has_drained
+        wake: dict[str, Instant] = {}
+        names, has_drained, seen = set(memory.names), memory.has_drained, set[str]()
         for key in keys:
             volume = view.volumes.named(key)
             if volume is None or volume.move is None or key in memory.aside:
                 names.discard(key)
                 continue
             names.add(key)
+            if key in seen:
+                continue
             with about(key):
-                groups += filter(None, [next_step(view, volume)])
+                seen.update(one.name for one in find_moving_together(view, volume))
+                step = plan_step(view, volume, now)
+            groups += filter(None, [step.changes])
+            if step.wake_at is not None:
+                wake[key] = step.wake_at
         if DRAINED in keys:
-            drained = [node for node in view.nodes() if node.spec.availability is Availability.DRAIN]
-            has_drained = bool(drained)
-            for volume, target in moves_from(view, drained, memory.aside):
-                groups.append((Update(begun(volume, target, ids.new(), now, is_drain=True)),))
-        return Plan(Moving(frozenset(names), has_drained, memory.aside), tuple(groups))
+            has_drained = any(node.spec.availability is Availability.DRAIN for node in view.nodes())
+            for move in find_drain_moves(view, memory.aside) if has_drained else ():
+                if now < move.not_before:
+                    wake[DRAINED] = min(move.not_before, wake.get(DRAINED, move.not_before))
+                else:
+                    started = [start_move(view, one, move.target, now, ids, is_drain=True) for one in move.volumes]
+                    groups.append(tuple(map(Update, started)))
+        return Plan(Moving(frozenset(names), has_drained, memory.aside), tuple(groups), wake)
 
 
 def _counted(node: Node) -> object:
-    return node.status.state, node.spec, node.description.executors
+    return node.status.state, node.spec, node.description.executors, node.volume_report

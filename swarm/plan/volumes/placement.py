@@ -1,33 +1,42 @@
-"""Says where the data of local volumes are, and so where a task with such volumes may go. Pure.
+"""Decides on which nodes a task with local volumes may run. Pure.
 
-A local volume is on the disk of the node whose engine made it. A task that started elsewhere would find an empty one, so a
-task goes to a node that has the data. Others get a copy, an empty one, only while a service has more slots than there are
-copies: that is how it begins, and how it grows.
+A local volume is on the disk of one node, so a task that started elsewhere would find it empty. Tasks therefore go to the
+volume's homes. Another node gets a separate, empty volume only while a service has more replicas than the volume has homes.
 
-The store's `Volume` names the nodes on which a task has written. Until the planner `volumes` has made it, the tasks themselves
-say it. So two new services that share a volume meet on one node, whichever is placed first.
+Until the first task has started, the tasks that are assigned say where the volume will be. So two new services that share a
+volume meet on one node, whichever is placed first.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import TypeAlias
 
 from attrs import evolve, frozen
 
-from swarm.model.copies import LostData
+from swarm.model.changes import Advance
 from swarm.model.ids import Instant, NodeId, ServiceId, Slot
-from swarm.model.mounts import volume_names
-from swarm.model.objects import NEVER, Home, Move, Node, Service, Task, Volume
+from swarm.model.mounts import owned_volumes, volume_names
+from swarm.model.objects import NEVER, Home, Move, Service, Task, Volume
+from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import Replicated, ServiceSpec
-from swarm.model.states import MoveStep, NodeState, TaskState
+from swarm.model.states import MoveStep, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.volumes.directories import find_directory, node_of
+from swarm.plan.volumes.readiness import Problem, find_problem
+from swarm.plan.volumes.users import (
+    active_tasks,
+    count_homes_wanted,
+    is_active,
+    is_per_slot,
+    unfinished_tasks,
+    wanted_tasks,
+)
 from swarm.plan.wording import listed
 
 Places: TypeAlias = "dict[NodeId, str]"
 """Nodes with a volume's data, and their names at that time."""
-_OF_SLOT = ".Slot"
 
 
 @frozen
@@ -54,136 +63,212 @@ class LocalVolume:
     """The mount's source, with its placeholders. A volume with placeholders belongs to one service."""
     service_id: ServiceId
     slot: Slot
+    is_external: bool = False
 
     @property
     def is_of_slot(self) -> bool:
         """Whether each slot has one of its own."""
-        return "{{" in self.source and _OF_SLOT in self.source
+        return is_per_slot(self.source)
 
 
 def volumes_of(spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> list[LocalVolume]:
-    """The local volumes of a slot's tasks, by name."""
-    names = volume_names(spec, service_id, slot)
-    return [LocalVolume(name, source, service_id, slot) for name, source in sorted(names.items())]
+    """Return the local volumes of a slot's tasks, sorted by name."""
+    names, owned = sorted(volume_names(spec, service_id, slot).items()), owned_volumes(spec)
+    return [LocalVolume(name, source, service_id, slot, source not in owned) for name, source in names]
 
 
 def stay_of(
     view: StoreView, service: Service, spec: ServiceSpec, slot: Slot, claimed: Mapping[str, Collection[NodeId]]
 ) -> Stay | None:
-    """Where a new task of this slot may go; None if its volumes leave every node open.
+    """Return where a new task of this slot may go; None if its volumes leave every node open.
 
-    `claimed` are the nodes that other tasks with a volume have just been given, by the volume's name.
+    `claimed` has the nodes that other tasks with a volume have just been given, by volume name.
     """
-    nodes: frozenset[NodeId] | None = None
-    texts: list[str] = []
-    names: list[str] = []
-    for volume in volumes_of(spec, service.id, slot):
-        stored = view.volumes.named(volume.name)
-        if stored is not None and stored.move is not None and stored.move.step in (MoveStep.STOPPING, MoveStep.LAST):
-            where = f"from {node_name(view, stored.move.source)} to {node_name(view, stored.move.target)}"
-            nodes = frozenset()
-            texts.append(f"volume {volume.name} is moving {where}")
-            continue
-        if stored is not None and stored.copies.recovery is not None:
-            nodes = frozenset()
-            where = node_name(view, stored.copies.recovery.node_id)
-            texts.append(f"volume {volume.name} is lost, and its copy on {where} takes its place")
-            continue
-        places = places_of(view, volume)
-        places.update({id: node_name(view, id) for id in claimed.get(volume.name, ())})
-        present = {id: name for id, name in places.items() if view.node(id) is not None}
-        if not places or (present and len(present) < _copies_wanted(service.spec, volume)):
-            if waits := _with_lost_data(view, stored):
-                others = frozenset([node.id for node in view.nodes()]) - waits
-                nodes = others if nodes is None else nodes & others
-                where = listed(sorted(node_name(view, id) for id in waits))
-                texts.append(f"volume {volume.name} has older data on {where}")
-            continue
-        names.append(volume.name)
-        here = frozenset(present)
-        nodes = here if nodes is None else nodes & here
-        moves = "" if stored is None or stored.move is None else _way(view, stored.move)
-        texts.append(f"volume {volume.name}{moves} is on {listed(sorted((present or places).values()))}")
-        if not present:
-            texts[-1] += ", which left the cluster"
-    return None if nodes is None else Stay(nodes, "; ".join(texts), names=tuple(names))
+    volumes = volumes_of(spec, service.id, slot)
+    stays = [stay for one in volumes if (stay := _restrict_nodes(view, service, one, claimed.get(one.name, ())))]
+    if not stays:
+        return None
+    return Stay(
+        frozenset.intersection(*(stay.nodes for stay in stays)),
+        "; ".join(stay.text for stay in stays),
+        names=tuple([name for stay in stays for name in stay.names]),
+        remedy=next((stay.remedy for stay in stays if stay.remedy), ""),
+    )
 
 
-def places_of(view: StoreView, volume: LocalVolume) -> Places:
-    """The nodes that have the volume's data, and those where a task is about to write."""
+def _restrict_nodes(view: StoreView, service: Service, volume: LocalVolume, claimed: Collection[NodeId]) -> Stay | None:
+    stored = view.volumes.named(volume.name)
+    if stored is not None:
+        if transition := describe_transition(view, stored):
+            return Stay(frozenset(), transition)
+        if problem := find_blocking_problem(view, stored):
+            return Stay(frozenset(), problem.text, remedy=problem.remedy)
+    places = places_of(view, volume, claimed)
+    present = {id: name for id, name in places.items() if view.node(id) is not None}
+    mode = service.spec.mode
+    wanted = mode.replicas if isinstance(mode, Replicated) and not (volume.is_of_slot or volume.is_external) else 1
+    if not places or (present and len(present) < wanted):
+        return _avoid_lost_data(view, stored)
+    moves = "" if stored is None or stored.move is None else _describe_move(view, stored.move)
+    text = f"volume {volume.name}{moves} is on {listed(sorted((present or places).values()))}"
+    return Stay(frozenset(present), text if present else f"{text}, which left the cluster", names=(volume.name,))
+
+
+def find_blocking_problem(view: StoreView, volume: Volume) -> Problem | None:
+    """Return the volume's problem if it leaves no home on which a task could start."""
+    problems = [find_problem(view, volume, only_on=home) for home in find_usable_homes(view, volume)]
+    return problems[0] if problems and all(problems) else None
+
+
+def describe_transition(view: StoreView, volume: Volume) -> str:
+    """Describe the final pass or the failover during which no task may start; empty if there is none."""
+    move, recovery = volume.move, volume.copies.recovery
+    if move is not None and move.step in (MoveStep.STOPPING, MoveStep.LAST):
+        error = f" ({move.error})" if move.error else ""
+        return f"volume {volume.name} is moving from {node_name(view, move.source)} to {node_name(view, move.target)}{error}"
+    if recovery is not None:
+        return f"volume {volume.name} is lost, and its copy on {node_name(view, recovery.node_id)} takes its place"
+    return ""
+
+
+def find_usable_homes(view: StoreView, volume: Volume) -> tuple[Home, ...]:
+    """Return the homes on which tasks may start. A service that has shrunk to one replica returns to its original data."""
+    originals = tuple([home for home in volume.homes if not home.is_extra])
+    if len(originals) == len(volume.homes) or count_homes_wanted(view, volume.name) > 1:
+        return volume.homes
+    return originals if any(not home.is_given_up for home in originals) else volume.homes
+
+
+def may_grow(view: StoreView, volume: Volume) -> bool:
+    """Return whether a task may begin a separate, empty volume of this name on another node."""
+    present = sum(node_of(view, home) is not None for home in volume.homes)
+    return 0 < present < count_homes_wanted(view, volume.name)
+
+
+def places_of(view: StoreView, volume: LocalVolume, claimed: Collection[NodeId] = ()) -> Places:
+    """Return the nodes that have the volume's data, and those where a task is about to create it."""
     stored = view.volumes.named(volume.name)
     found: Places = {}
-    for home in () if stored is None else stored.homes:
+    for home in () if stored is None else find_usable_homes(view, stored):
         node = node_of(view, home)
         found[home.node_id if node is None else node.id] = home.hostname or home.node_id
-    tasks = tasks_with(view, volume)
-    users = [task for task in tasks if _uses(view, task)]
+    if stored is not None and _has_generation(stored) and not may_grow(view, stored):
+        return found  # a task elsewhere is about to be stopped
+    tasks = _find_owners(view, volume)
+    users = [task for task in tasks if is_active(view, task)]
     if stored is None and not users:
-        users = _last_users(tasks)
-    for task in users:
-        found.setdefault(task.node_id, node_name(view, task.node_id))
+        users = _find_last_writers(tasks)
+    for id in [*(task.node_id for task in users), *(() if volume.is_external else claimed)]:
+        found.setdefault(id, node_name(view, id))
     return found
 
 
-def _with_lost_data(view: StoreView, volume: Volume | None) -> frozenset[NodeId]:
-    """Nodes that came back with data of before a copy took their place, and have yet to set them aside."""
-    lost = () if volume is None else volume.copies.lost
-    nodes = [node_of(view, one) for one in lost if not one.is_set_aside]
-    return frozenset([node.id for node in nodes if node is not None])
+def _has_generation(volume: Volume) -> bool:
+    return any(home.generation is not None for home in volume.homes)
 
 
-def _way(view: StoreView, move: Move) -> str:
-    trouble = f" ({move.error})" if move.error else ""
-    return f", which moves to {node_name(view, move.target)}{trouble},"
+def _avoid_lost_data(view: StoreView, volume: Volume | None) -> Stay | None:
+    """Exclude the nodes that have returned with a former primary, and have yet to set it aside."""
+    if volume is None:
+        return None
+    nodes = [node_of(view, one) for one in volume.copies.lost if not one.is_set_aside]
+    excluded = {node.id for node in nodes if node is not None}
+    if not excluded:
+        return None
+    where = listed(sorted(node_name(view, id) for id in excluded))
+    return Stay(
+        frozenset([node.id for node in view.nodes()]) - excluded, f"volume {volume.name} has older data on {where}"
+    )
 
 
-def node_of(view: StoreView, home: Home | LostData) -> Node | None:
-    """The node that has a volume now. A machine that has joined again, as after `swarm restore`, is known by its name: its
-    engine still has the volumes, or nobody does."""
-    node = view.node(home.node_id)
-    if node is not None or view.count_nodes_called(home.hostname) != 1:
-        return node
-    return next(node for node in view.nodes() if node.description.hostname == home.hostname)
+def _describe_move(view: StoreView, move: Move) -> str:
+    error = f" ({move.error})" if move.error else ""
+    return f", which moves to {node_name(view, move.target)}{error},"
 
 
-def tasks_with(view: StoreView, volume: LocalVolume) -> list[Task]:
-    """All tasks on nodes with the volume, of any service, including history. By service and slot, then by age."""
+def _find_owners(view: StoreView, volume: LocalVolume) -> list[Task]:
+    """Return all assigned tasks that may create the volume, including ended ones. Sorted by service and slot, then by age."""
     if volume.is_of_slot:
         tasks: Iterable[Task] = view.slots_of_service(volume.service_id).get(volume.slot, ())
     elif "{{" in volume.source:
         tasks = view.tasks_of_service(volume.service_id)
     else:
         tasks = (task for id in view.volumes.services(volume.source) for task in view.tasks_of_service(id))
-    revisions = {(it.service_id, it.number) for it in view.volumes.users(volume.source)}
+    users = view.volumes.users(volume.source)
+    revisions = {(it.service_id, it.number) for it in users if volume.source in owned_volumes(it.spec)}
     return [task for task in tasks if task.node_id and (task.service_id, task.revision) in revisions]
 
 
-def recorded(view: StoreView, volume: LocalVolume, now: Instant) -> Volume | None:
-    """The volume as the store should have it; None if no task has written there yet.
+def _find_last_writers(tasks: Iterable[Task]) -> list[Task]:
+    """Return the newest task of each slot that has written. `tasks` are in order of slot and age."""
+    return list({(task.service_id, task.slot): task for task in tasks if has_written(task)}.values())
 
-    Nodes are added, and given up only when a service has shrunk and runs in full on some of them.
+
+def record_writers(view: StoreView, volume: LocalVolume, stored: Volume | None, now: Instant) -> Volume | None:
+    """Return the volume with the homes that its running tasks imply; None if no task has written to it yet.
+
+    Admission records most homes. This adds those of tasks that started without it, and drops homes when a service has shrunk.
     """
-    stored = view.volumes.named(volume.name)
-    tasks = tasks_with(view, volume)
-    writers = [task for task in tasks if _uses(view, task) and has_written(task)]
+    tasks = _find_owners(view, volume)
+    writers = [task for task in tasks if is_active(view, task) and has_written(task)]
     if stored is None and not writers:
-        writers = _last_users(tasks)
-    places = {task.node_id: node_name(view, task.node_id) for task in writers}
-    if not places:
+        writers = _find_last_writers(tasks)
+    used = list(dict.fromkeys(task.node_id for task in writers))
+    if not used:
         return stored
-    if stored is None:
-        return Volume(volume.name, tuple([Home(id, name) for id, name in places.items()]), created_at=now)
-    known = {home.node_id: home for home in stored.homes}
-    homes = known | {id: Home(id, name) for id, name in places.items() if id not in known}
-    if len(places) >= _most_wanted(view, volume):
-        homes = {id: home for id, home in homes.items() if id in places}
-    if homes.keys() == known.keys():
-        return stored
-    return evolve(stored, homes=tuple(homes.values()))
+    found = evolve(stored, is_unlisted=False) if stored is not None else Volume(volume.name, created_at=now)
+    for id in used:
+        directory = find_directory(found, id)
+        is_marked = directory is not None and directory.marker.generation is not None
+        if id not in found.nodes and not is_marked and (not _has_generation(found) or may_grow(view, found)):
+            home = Home(id, node_name(view, id), is_extra=may_grow(view, found))
+            found = evolve(found, homes=(*found.homes, home), removed_id="")
+    return _drop_unused_homes(view, found, used) if found.homes else stored
+
+
+def _drop_unused_homes(view: StoreView, volume: Volume, used: Collection[NodeId]) -> Volume:
+    """Forget homes once the service runs in full on others. Extra homes never displace the original data."""
+    in_use = [home for home in find_usable_homes(view, volume) if home.node_id in used]
+    if len(in_use) < count_homes_wanted(view, volume.name) or volume.move is not None:
+        return volume
+    has_original = any(not home.is_extra for home in in_use)
+    # A task that is still starting has been admitted to its home, which must therefore stay.
+    busy = {task.node_id for task in active_tasks(view, volume.name)}
+    homes = [
+        home
+        for home in volume.homes
+        if home in in_use
+        or (home.node_id in busy and home in find_usable_homes(view, volume))
+        or not (home.is_extra or has_original or home.is_given_up)
+    ]
+    if all(home.is_extra for home in homes):
+        homes[0] = evolve(homes[0], is_extra=False)
+    return evolve(volume, homes=tuple(homes))
+
+
+def drop_extra_homes(view: StoreView, volume: Volume) -> Volume:
+    """Forget the idle extra homes of a service that has shrunk to one replica, so that its data can move and be replicated."""
+    usable = find_usable_homes(view, volume)
+    if usable == volume.homes or not wanted_tasks(view, volume.name):
+        return volume
+    busy = {task.node_id for task in active_tasks(view, volume.name)}
+    return evolve(volume, homes=tuple([home for home in volume.homes if home in usable or home.node_id in busy]))
+
+
+def stop_misplaced_tasks(view: StoreView, volume: Volume) -> list[Advance]:
+    """Return the changes that stop tasks on nodes without the volume's current data. Their replacements follow the data."""
+    if not _has_generation(volume) or may_grow(view, volume):
+        return []
+    usable = find_usable_homes(view, volume)
+    nodes = {node.id for home in usable if (node := node_of(view, home)) is not None}
+    where = listed([home.hostname for home in usable if home.hostname]) or "another node"
+    reason = Reason(ReasonCode.CONSTRAINT, f"the data of volume {volume.name} is on {where}")
+    misplaced = [task for task in unfinished_tasks(view, volume.name) if task.is_live and task.node_id not in nodes]
+    return [Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in misplaced]
 
 
 def has_the_only_data(view: StoreView, task: Task) -> bool:
-    """Whether a volume of the task is on its node alone."""
+    """Return whether one of the task's volumes exists only on its node."""
     spec = view.spec_of(task)
     for name in () if spec is None else volume_names(spec, task.service_id, task.slot):
         volume = view.volumes.named(name)
@@ -193,58 +278,8 @@ def has_the_only_data(view: StoreView, task: Task) -> bool:
 
 
 def has_written(task: Task) -> bool:
-    """Whether the task's program has run. One that never started has left nothing behind."""
+    """Return whether the task's program has run. One that never started has left nothing behind."""
     status = task.status
     if status.state is TaskState.RUNNING:
         return True
     return status.state.is_terminal and (status.running_at != NEVER or status.exit_code is not None)
-
-
-def _uses(view: StoreView, task: Task) -> bool:
-    """Whether the task is on its node to stay. What is on a lost node may have been given up for another one."""
-    if not task.is_live or not task.is_on_node:
-        return False
-    node = view.node(task.node_id)
-    return node is not None and node.status.state is NodeState.READY
-
-
-def unfinished(view: StoreView, name: str) -> list[Task]:
-    """All tasks with a volume that may still write to it, wherever they are, and whatever is wanted of them."""
-    return _tasks_by_name(view, name, lambda task: task.is_on_node)
-
-
-def wanted_with(view: StoreView, name: str) -> list[Task]:
-    """The tasks that are to run with a volume, also those that wait for a node."""
-    return _tasks_by_name(view, name, lambda task: task.is_live and not task.status.state.is_terminal)
-
-
-def users_of(view: StoreView, name: str) -> list[Task]:
-    """The tasks that use a volume now."""
-    return _tasks_by_name(view, name, lambda task: _uses(view, task))
-
-
-def _tasks_by_name(view: StoreView, name: str, counts: Callable[[Task], bool]) -> list[Task]:
-    found: list[Task] = []
-    for source in {name, *view.volumes.templates()}:
-        for id in view.volumes.services(source):
-            for task in view.tasks_of_service(id):
-                spec = view.spec_of(task) if counts(task) else None
-                if spec is not None and name in volume_names(spec, id, task.slot):
-                    found.append(task)
-    return found
-
-
-def _last_users(tasks: Iterable[Task]) -> list[Task]:
-    """The newest task of each slot that has written. `tasks` are in order of slot and age."""
-    return list({(task.service_id, task.slot): task for task in tasks if has_written(task)}.values())
-
-
-def _copies_wanted(spec: ServiceSpec, volume: LocalVolume) -> int:
-    """The number of copies up to which a service's tasks may begin a new one. Jobs work on what is there."""
-    return spec.mode.replicas if isinstance(spec.mode, Replicated) and not volume.is_of_slot else 1
-
-
-def _most_wanted(view: StoreView, volume: LocalVolume) -> int:
-    """The same for all services that have the volume. At least one: a service without tasks keeps its data."""
-    present = [service for id in view.volumes.services(volume.source) if (service := view.service(id)) is not None]
-    return max([1, *(_copies_wanted(service.spec, volume) for service in present)])

@@ -1,86 +1,123 @@
-"""Records which nodes have the data of local volumes, once tasks have written there.
+"""The planner `volumes`: keeps each volume's record in line with its tasks and with the markers that nodes report.
 
-The scheduler sends tasks to these nodes (`placement.py`). Nothing here stops or moves a task: what runs says where the data is,
-so an upgraded cluster learns it from its tasks. Managers of earlier versions do not know volumes; until they are upgraded,
-nothing is recorded.
+It also stops tasks that are on a node without the current data. Nothing is recorded while a manager runs a release that does not
+know volumes.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable
 
 from attrs import frozen
 
-from swarm.model.changes import Create, Group, Kind, Update
+from swarm.model.changes import Group, Kind
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, TaskId
+from swarm.model.ids import Ids, Instant, ServiceId, Slot, TaskId
 from swarm.model.mounts import local_volumes
-from swarm.model.objects import Task
-from swarm.model.states import Role, TaskState
+from swarm.model.objects import Node, Service, Task
+from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
-from swarm.plan.volumes.placement import LocalVolume, recorded, volumes_of
+from swarm.plan.volumes.directories import managers_support, store_volume
+from swarm.plan.volumes.placement import LocalVolume, drop_extra_homes, record_writers, stop_misplaced_tasks, volumes_of
+from swarm.plan.volumes.reconcile import reconcile
 
 CHECK_AGAIN_S = 60.0
 """Seconds between two checks whether the last manager was upgraded."""
+ALL_VOLUMES = "*"
+VOLUME_KEY = "volume:"
+SERVICE_KEY = "service:"
 
 
 @frozen
 class VolumesMemory:
-    """The planner remembers only what it has failed on, and that all managers know volumes."""
+    """The planner remembers only the objects that it has failed on, and that all managers know volumes."""
 
     aside: frozenset[str] = frozenset()
     is_known: bool = False
 
 
 class VolumesPlanner:
-    """The planner `volumes`. Its keys are ids of tasks that have begun to run, or were told to stop."""
+    """Its keys are task ids, `VOLUME_KEY` with a name, `SERVICE_KEY` with an id, and `ALL_VOLUMES`."""
 
     name = "volumes"
     slice_keys = 500
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[VolumesMemory, Iterable[str]]:
-        """Start with the tasks of all services that have local volumes."""
+        """Start with all volumes, and the tasks of all services that have local volumes."""
         services = view.volumes.services(*view.volumes.sources())
-        return VolumesMemory(frozenset(aside)), [task.id for id in services for task in view.tasks_of_service(id)]
+        tasks = [task.id for id in services for task in view.tasks_of_service(id)]
+        return VolumesMemory(frozenset(aside)), [*tasks, *(VOLUME_KEY + volume.name for volume in view.volumes.all())]
 
     def dirty(self, event: Event, memory: VolumesMemory) -> Iterable[str]:
         before, after = event.before, event.after
-        if event.kind is not Kind.TASK or not isinstance(after, Task) or after.status.state < TaskState.RUNNING:
-            return ()
-        if isinstance(before, Task) and before.status.state >= TaskState.RUNNING and before.is_live == after.is_live:
-            return ()
-        return (after.id,)
+        if isinstance(after, Task):
+            return (after.id,) if _is_relevant_change(before if isinstance(before, Task) else None, after) else ()
+        if event.kind is Kind.VOLUME:
+            return (VOLUME_KEY + event.object.id,)
+        if isinstance(after, Service):
+            return (SERVICE_KEY + after.id,) if local_volumes(after.spec) else ()
+        return (ALL_VOLUMES,) if event.kind is Kind.NODE and event.alters(Node, _relevant_fields) else ()
 
     def plan(
         self, view: StoreView, keys: Collection[str], memory: VolumesMemory, now: Instant, ids: Ids
     ) -> Plan[VolumesMemory]:
-        """Record the volumes of these tasks, each in its own group."""
-        found: dict[str, LocalVolume] = {}
-        for key in keys:
-            task = view.task(TaskId(key))
-            spec = None if task is None else view.spec_of(task)
-            if task is not None and spec is not None and local_volumes(spec) and task.service_id not in memory.aside:
-                with about(task.service_id):
-                    found.update((volume.name, volume) for volume in volumes_of(spec, task.service_id, task.slot))
-        if not found:
-            return Plan(memory)
-        if not memory.is_known:
-            memory = VolumesMemory(memory.aside, _is_known(view))
-        if not memory.is_known:
+        """Reconcile the volumes behind these keys, each in its own transaction."""
+        again = tuple([VOLUME_KEY + volume.name for volume in view.volumes.all()]) if ALL_VOLUMES in keys else ()
+        found = _find_volumes(view, keys, memory.aside)
+        if found and not memory.is_known:
+            memory = VolumesMemory(memory.aside, managers_support(view, VOLUME_HOMES))
+        if found and not memory.is_known:
             return Plan(memory, wake=dict.fromkeys(keys, Instant(now + CHECK_AGAIN_S)))
         groups: list[Group] = []
-        for name, volume in found.items():
-            with about(volume.service_id):
-                stored, wanted = view.volumes.named(name), recorded(view, volume, now)
-            if wanted is not None and wanted is not stored:
-                groups.append((Create(wanted) if stored is None else Update(wanted),))
-        return Plan(memory, tuple(groups))
+        for name, mounts in found.items():
+            with about(mounts[0].service_id if mounts else name):
+                groups += filter(None, [_plan_volume(view, name, mounts, now, ids)])
+        return Plan(memory, tuple(groups), again=again)
 
 
-def _is_known(view: StoreView) -> bool:
-    """Whether all managers know volumes. One that has just joined has not said its version yet."""
-    managers = [node for node in view.nodes() if Role.MANAGER in (node.role, node.spec.desired_role)]
-    return all(node.description.version >= VOLUME_HOMES for node in managers if node.description.hostname)
+def _plan_volume(view: StoreView, name: str, mounts: Iterable[LocalVolume], now: Instant, ids: Ids) -> Group:
+    stored = view.volumes.named(name)
+    volume = None if stored is None else reconcile(view, stored, now, ids)
+    for mount in {mount.source: mount for mount in mounts}.values():
+        volume = record_writers(view, mount, volume, now)
+    if volume is None:
+        return ()
+    volume = drop_extra_homes(view, volume)
+    return (*store_volume(stored, volume), *stop_misplaced_tasks(view, volume))
+
+
+def _find_volumes(view: StoreView, keys: Iterable[str], aside: Collection[str]) -> dict[str, list[LocalVolume]]:
+    """Return the names of the volumes behind the keys, each with the mounts through which it was found."""
+    found: defaultdict[str, list[LocalVolume]] = defaultdict(list)
+    for key in keys:
+        if key.startswith(VOLUME_KEY):
+            found.setdefault(key.removeprefix(VOLUME_KEY), [])
+            continue
+        task, service = view.task(TaskId(key)), view.service(ServiceId(key.removeprefix(SERVICE_KEY)))
+        if task is not None:
+            spec, id, slot = view.spec_of(task), task.service_id, task.slot
+        elif service is not None:
+            spec, id, slot = service.spec, service.id, Slot(1)
+        else:
+            continue
+        if spec is not None and id not in aside and local_volumes(spec):
+            with about(id):
+                for volume in volumes_of(spec, id, slot):
+                    found[volume.name].append(volume)
+    return {name: mounts for name, mounts in found.items() if name not in aside}
+
+
+def _is_relevant_change(before: Task | None, after: Task) -> bool:
+    """Return whether a task was assigned, has begun to run, or was told to stop after that."""
+    state = after.status.state
+    if state < TaskState.RUNNING:
+        return state is TaskState.ASSIGNED
+    return before is None or before.status.state < TaskState.RUNNING or before.is_live != after.is_live
+
+
+def _relevant_fields(node: Node) -> object:
+    return node.status.state, node.volume_report, node.fenced_at, node.description.executors

@@ -15,12 +15,13 @@ from collections.abc import Iterable, Sequence
 from attrs import evolve, frozen
 
 from swarm.model.changes import Group, Update
-from swarm.model.copies import Copy, CopyRound, CopyRule, OnLoss
+from swarm.model.copies import Copy, CopyRound, CopyRule, OnLoss, RoundFailure
 from swarm.model.ids import NO_NODE, Instant, NodeId
 from swarm.model.objects import NEVER, Volume
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.volumes.groups import group_of
+from swarm.plan.volumes.readiness import find_problem, is_unused
 from swarm.plan.volumes.targets import can_keep, choose_replica_target
 
 AWAY_S = 600.0
@@ -47,6 +48,11 @@ def next_copy(view: StoreView, group: Sequence[Volume], ticket: str, now: Instan
         return Next(_with_round(group, None))
     if not rule.count or trouble:
         return Next(trouble=trouble if rule.count else "")
+    if any(volume.homes[0].promotion is not None for volume in group):
+        return Next()  # the source is not marked yet
+    failures = [volume.copies.failure for volume in group if volume.copies.failure is not None]
+    if failures and now < (retry_at := Instant(max(one.at for one in failures) + rule.every_s)):
+        return Next(at=retry_at, trouble=failures[0].error)
     kept = [copy for copy in common_copies(group) if copy.node_id != source]
     usable = [copy for copy in kept if can_keep(view.node(copy.node_id))]
     patience = {copy.node_id: Instant(copy.at + rule.every_s + AWAY_S) for copy in kept if copy not in usable}
@@ -79,10 +85,11 @@ def rule_of(group: Iterable[Volume]) -> CopyRule:
     if not rules:
         return CopyRule()
     on_loss = OnLoss.COPY if any(rule.on_loss is OnLoss.COPY for rule in rules) else OnLoss.WAIT
-    return CopyRule(max(rule.count for rule in rules), min(rule.every_s for rule in rules), on_loss)
+    max_age_s = min((rule.max_age_s for rule in rules if rule.max_age_s is not None), default=None)
+    return CopyRule(max(rule.count for rule in rules), min(rule.every_s for rule in rules), on_loss, max_age_s)
 
 
-def copied(
+def apply_round_report(
     view: StoreView, ticket: str, target: NodeId, now: Instant, *, age_s: float, paused_s: float, error: str
 ) -> Group:
     """The changes after a target has told that it has a whole copy, or why not. Nothing if it comes late or twice."""
@@ -94,8 +101,17 @@ def copied(
     count, changes = max(1, rule_of(group).count), list[Update]()
     for volume in group:
         kept = (copy, *(other for other in volume.copies.kept if other.node_id != target))
-        changes.append(Update(evolve(volume, copies=evolve(volume.copies, kept=kept[:count], round=None))))
+        changes.append(
+            Update(evolve(volume, copies=evolve(volume.copies, kept=kept[:count], round=None, failure=None)))
+        )
     return tuple(changes)
+
+
+def give_up_round(view: StoreView, ticket: str, target: NodeId, error: str, now: Instant) -> Group:
+    """Return the changes that end a round which paused the service for too long. The next one waits for the full interval."""
+    group = [volume for volume in view.volumes.all() if _is_of(volume.copies.round, ticket, target)]
+    failure = RoundFailure(error, now)
+    return tuple([Update(evolve(one, copies=evolve(one.copies, round=None, failure=failure))) for one in group])
 
 
 def _is_of(round: CopyRound | None, ticket: str, target: NodeId) -> bool:
@@ -110,18 +126,20 @@ def _source(group: Sequence[Volume]) -> NodeId:
 
 def _trouble(view: StoreView, group: Sequence[Volume]) -> str:
     for volume in group:
-        if not volume.homes:
+        if not volume.homes or is_unused(volume.homes[0]):
             return f"volume {volume.name} has no data yet"
         if len(volume.homes) > 1:
             return f"volume {volume.name} has data of its own on {len(volume.homes)} nodes"
         if volume.move is not None or volume.copies.recovery is not None:
             return f"volume {volume.name} moves"
+        if problem := find_problem(view, volume):
+            return problem.text
     source = _source(group)
     if not source:
         where = ", ".join(f"{volume.name} on {volume.homes[0].hostname}" for volume in group)
         return f"volumes that are used together are on different nodes: {where}"
     if not can_keep(view.node(source)):
-        return f"node {group[0].homes[0].hostname} cannot give it: it is down, older, or has no Docker Engine"
+        return f"node {group[0].homes[0].hostname} cannot send it: it is down, older, or has no Docker Engine"
     return ""
 
 

@@ -68,7 +68,7 @@ class CopiesPlanner:
             with about(key):
                 group = group_of(view, volume)
                 seen.update(it.name for it in group)
-                recovery = next_recovery(view, group, now)
+                recovery = next_recovery(view, group, now, ids)
                 found = Next(recovery) if recovery else next_copy(view, group, ids.new(), now)
             groups += filter(None, [found.changes])
             if found.at is not None:
@@ -78,7 +78,7 @@ class CopiesPlanner:
 
 def _is_copied(volume: Volume) -> bool:
     copies = volume.copies
-    return bool(copies.rule.count or copies.kept or copies.round or copies.recovery)
+    return not volume.is_unlisted and bool(copies.rule.count or copies.kept or copies.round or copies.recovery)
 
 
 def _settles(task: Task) -> bool:
@@ -86,4 +86,4 @@ def _settles(task: Task) -> bool:
 
 
 def _counted(node: Node) -> object:
-    return node.status.state, node.fenced_at, node.spec, node.description.executors
+    return node.status.state, node.fenced_at, node.spec, node.description.executors, node.volume_report

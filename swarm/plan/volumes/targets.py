@@ -1,4 +1,4 @@
-"""Chooses the nodes that receive a volume's data, with the scheduler's own filters. Pure."""
+"""Chooses and checks the nodes that receive a volume's data, with the scheduler's own filters. Pure."""
 
 from __future__ import annotations
 
@@ -6,66 +6,92 @@ from collections import Counter
 from collections.abc import Sequence
 
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
-from swarm.model.objects import Node, Task, Volume
+from swarm.model.objects import Node, Service, Volume
+from swarm.model.specs import ReplicatedJob
 from swarm.model.states import Availability, NodeState
+from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_HOMES
-from swarm.plan.schedule.filters import failures
+from swarm.plan.schedule.filters import failures, obstacle
 from swarm.plan.schedule.need import demand_of
 from swarm.plan.schedule.room import Room
-from swarm.plan.volumes.groups import services_with
-from swarm.plan.volumes.placement import wanted_with
+from swarm.plan.volumes.groups import services_using
+from swarm.plan.volumes.users import wanted_tasks
 
 
 def can_move(node: Node) -> bool:
-    """Whether the node knows how to give and take volumes."""
+    """Return whether the node is able to send and receive volumes."""
     return node.description.version >= VOLUME_HOMES and "docker" in node.description.executors
 
 
 def can_keep(node: Node | None) -> bool:
-    """Whether the node can get a copy now."""
+    """Return whether the node can send or receive volume data now."""
     return node is not None and node.status.state is NodeState.READY and can_move(node)
 
 
-class Targets:
-    """The nodes that could take tasks with their volumes. What has to go there already is taken out of their room."""
+class MoveTargets:
+    """The nodes to which volumes could move. Capacity that moves in progress will need is already subtracted."""
 
     def __init__(self, view: StoreView) -> None:
         self._view = view
         self._rooms = {
-            node.id: Room(order, node, view.usage(node.id)) for order, node in enumerate(view.nodes()) if can_move(node)
+            node.id: Room(order, node, view.usage(node.id)) for order, node in enumerate(view.nodes()) if can_keep(node)
         }
-        self._coming: dict[TaskId, tuple[NodeId, ServiceId]] = {}
-        for name, move in [(volume.name, volume.move) for volume in view.volumes.all() if volume.move is not None]:
-            for task in wanted_with(view, name):
-                self.claim(task, move.target)
+        self._arriving: dict[TaskId, tuple[NodeId, ServiceId]] = {}
+        for volume in view.volumes.all():
+            if volume.move is not None:
+                self.reserve([volume], volume.move.target)
 
-    def claim(self, task: Task, target: NodeId) -> None:
-        """The task has to go to this node."""
-        spec, room = self._view.spec_of(task), self._rooms.get(target)
-        if spec is not None and room is not None and task.node_id != target and task.id not in self._coming:
-            demand = demand_of(spec, self._view.networks)
-            room.claim(demand.need, demand.ports)
-            self._coming[task.id] = target, task.service_id
+    def reserve(self, volumes: Sequence[Volume], target: NodeId) -> None:
+        """Subtract the capacity of the tasks that will follow these volumes to `target`."""
+        room = self._rooms.get(target)
+        for task in [task for volume in volumes for task in wanted_tasks(self._view, volume.name)]:
+            spec = self._view.spec_of(task)
+            if spec is not None and room is not None and task.node_id != target and task.id not in self._arriving:
+                demand = demand_of(spec, self._view.networks)
+                room.claim(demand.need, demand.ports)
+                self._arriving[task.id] = target, task.service_id
 
-    def best(self, task: Task) -> NodeId | None:
-        """The node with the fewest tasks that would take this one if its volumes were there."""
-        service = self._view.service(task.service_id)
-        if service is None:
-            return None
-        demand, coming = demand_of(service.spec, self._view.networks), Counter(self._coming.values())
-        active: dict[NodeId, int] = {}
-        for id, room in self._rooms.items():
-            replicas = self._view.usage(id).active_by_service.get(service.id, 0) + coming[id, service.id]
-            if id != task.node_id and not failures(demand, room, replicas):
-                active[id] = room.active
-        return min(active, key=active.__getitem__, default=None)
+    def check(self, volumes: Sequence[Volume], target: NodeId) -> str:
+        """Return why the volumes must not move to `target`; empty if they may. Drains and `volume move` both ask this."""
+        return self._check(_find_dependent_services(self._view, volumes), target)
+
+    def choose(self, volumes: Sequence[Volume]) -> NodeId | None:
+        """Return the suitable node with the fewest tasks. The target of an aborted move comes last."""
+        services = _find_dependent_services(self._view, volumes)
+        sources = {id for volume in volumes for id in volume.nodes}
+        failed = {volume.move_failure.target for volume in volumes if volume.move_failure is not None}
+        suitable = [id for id in self._rooms if id not in sources and not self._check(services, id)]
+        return min(suitable, key=lambda id: (id in failed, self._rooms[id].active), default=None)
+
+    def _check(self, services: Sequence[Service], target: NodeId) -> str:
+        view, room = self._view, self._rooms.get(target)
+        if room is None:
+            return f"node {node_name(view, target)} cannot move volumes: it is down, older, or has no Docker Engine"
+        arriving = Counter(self._arriving.values())
+        for service in services:
+            demand = demand_of(service.spec, view.networks)
+            replicas = view.usage(target).active_by_service.get(service.id, 0) + arriving[target, service.id]
+            if failed := failures(demand, room, replicas):
+                why = "; ".join(obstacle(name, demand, room, replicas) for name in failed)
+                return f"service {service.spec.name} cannot run on {node_name(view, target)}: {why}"
+        return ""
+
+
+def _find_dependent_services(view: StoreView, volumes: Sequence[Volume]) -> list[Service]:
+    """Return the services that must be able to run wherever the volumes go. A one-off job that has ended does not count."""
+    running = {task.service_id for volume in volumes for task in wanted_tasks(view, volume.name)}
+    return [
+        service
+        for service in services_using(view, *(volume.name for volume in volumes))
+        if service.id in running or service.spec.schedule or not isinstance(service.spec.mode, ReplicatedJob)
+    ]
 
 
 def choose_replica_target(view: StoreView, group: Sequence[Volume], taken: set[NodeId]) -> NodeId:
-    """The node that could best run the services that use the volumes. None if no other node can keep a copy."""
-    services = {service.id: service for volume in group for service in services_with(view, volume.name)}
-    demands = [(id, demand_of(service.spec, view.networks)) for id, service in services.items()]
+    """Return the node that could best run the volumes' services; `NO_NODE` if no other node can hold a replica."""
+    services = services_using(view, *(volume.name for volume in group))
+    demands = [(service.id, demand_of(service.spec, view.networks)) for service in services]
     ranks: dict[NodeId, tuple[int, int]] = {}
     for order, node in enumerate(view.nodes()):
         if node.id in taken or not can_keep(node) or node.spec.availability is Availability.DRAIN:

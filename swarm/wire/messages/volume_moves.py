@@ -218,6 +218,8 @@ class AdmitTask(Request[Admission]):
     volumes: tuple[str, ...]
     """The names that the node has scanned: `model.mounts.volume_names` of the task."""
     directories: tuple[Directory, ...]
+    is_starting: bool = True
+    """False while the task is only prepared. That does not bind a new volume to the node, where the task may never start."""
 
 
 @wire_message("volumes.measure", to="carrier", at=At.NODE, roles=MANAGERS)
@@ -225,4 +227,13 @@ class AdmitTask(Request[Admission]):
 class MeasureDirectories(Request[tuple[Directory, ...]]):
     """Ask a node for its directories of one volume, each with its size and last write."""
 
+    volume: str
+
+
+@wire_message("volumes.relay_measure", to="control", at=At.MANAGER, roles=MANAGERS)
+@frozen
+class RelayMeasurement(Request[tuple[Directory, ...]]):
+    """Pass `MeasureDirectories` on to a node. NOT_FOUND if the node has no link to this manager."""
+
+    node_id: NodeId
     volume: str

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.actors.control.node_requests import remove_node
 from swarm.actors.control.volume_requests import set_copies, volume_views
-from swarm.actors.volumes.moves import tasks_by_node
+from swarm.actors.volumes.orders import tasks_by_node
 from swarm.model.changes import Update
 from swarm.model.copies import Copies, CopyRound, CopyRule, LostData, OnLoss, Recovery
 from swarm.model.objects import Move, Volume

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.volume_requests import move_volume, remove_volumes, update_volume, volume_views
-from swarm.actors.volumes.moves import tasks_by_node
+from swarm.actors.control.volume_directories import set_homes
+from swarm.actors.control.volume_requests import move_volume, remove_volumes, volume_views
+from swarm.actors.volumes.orders import tasks_by_node
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Home, Volume
@@ -16,7 +17,7 @@ from swarm.model.store.volume_table import VolumeTable
 from swarm.model.versions import VOLUME_HOMES
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.volume_moves import ArrivalTask
-from tests.actors.control.world import NOW, World, web
+from tests.actors.control.world import NOW, CountingIds, World, web
 
 
 def database(source: str = "pgdata") -> World:
@@ -58,18 +59,18 @@ def test_a_volume_is_listed_with_its_node_and_services(source: str) -> None:
 def test_a_volume_that_a_task_writes_to_is_not_said_to_be_elsewhere() -> None:
     world = database()
     with pytest.raises(SwarmError, match="service web uses volume pgdata on w1") as refused:
-        update_volume(world.store, "pgdata", ["w2"], NOW)
+        set_homes(world.store, "pgdata", ["w2"], NOW, CountingIds())
     assert refused.value.code is ErrorCode.PRECONDITION
-    world.apply(update_volume(world.store, "pgdata", ["w1", "w2", "w1"], NOW))
+    world.apply(set_homes(world.store, "pgdata", ["w1", "w2", "w1"], NOW, CountingIds()))
     _set(world, "w1", NodeState.DOWN)
-    world.apply(update_volume(world.store, "pgdata", ["w2"], NOW))
+    world.apply(set_homes(world.store, "pgdata", ["w2"], NOW, CountingIds()))
     assert volume_views(world.store)[0].homes == ("w2",)
 
 
 @pytest.mark.parametrize(("name", "nodes"), [("pgdata", []), ("a/b", ["w1"]), ("", ["w1"])])
 def test_what_no_engine_takes_is_refused(name: str, nodes: list[str]) -> None:
     with pytest.raises(SwarmError) as refused:
-        update_volume(database().store, name, nodes, NOW)
+        set_homes(database().store, name, nodes, NOW, CountingIds())
     assert refused.value.code is ErrorCode.INVALID
 
 
@@ -103,10 +104,10 @@ def movable() -> World:
 
 def test_a_volume_moves_and_moving_it_home_ends_that() -> None:
     world = movable()
-    world.apply(move_volume(world.store, "pgdata", "w2", "ticket", NOW))
+    world.apply(move_volume(world.store, "pgdata", "w2", NOW, CountingIds()))
     (view,) = volume_views(world.store)
     assert (view.move, view.homes) == ("to w2: copying", ("w1",))
-    assert move_volume(world.store, "pgdata", "w2", "again", NOW) == ()
+    assert move_volume(world.store, "pgdata", "w2", NOW, CountingIds()) == ()
     tasks = tasks_by_node(world.store)
     assert [(task.volume, task.source) for task in tasks[_id(world, "w1")].tasks] == [("pgdata", "")]
     assert _id(world, "w2") not in tasks, "others cannot connect to w1 yet"
@@ -120,7 +121,7 @@ def test_a_volume_moves_and_moving_it_home_ends_that() -> None:
     world.apply((Update(evolve(volume, move=evolve(volume.move, step=MoveStep.STOPPING))),))
     waiting = tasks_by_node(world.store)[_id(world, "w2")]
     assert not waiting.tasks and waiting.arrivals == (ArrivalTask("pgdata"),), "it keeps what it has got"
-    world.apply(move_volume(world.store, "pgdata", "w1", "back", NOW))
+    world.apply(move_volume(world.store, "pgdata", "w1", NOW, CountingIds()))
     assert volume_views(world.store)[0].move == "" and tasks_by_node(world.store) == {}
 
 
@@ -128,11 +129,11 @@ def test_what_keeps_a_volume_from_moving_is_named() -> None:
     world = movable()
     _set(world, "w2", NodeState.DOWN)
     with pytest.raises(SwarmError, match="node w2 cannot move volumes: it is down"):
-        move_volume(world.store, "pgdata", "w2", "ticket", NOW)
+        move_volume(world.store, "pgdata", "w2", NOW, CountingIds())
     _set(world, "w2", NodeState.READY)
     _set(world, "w1", NodeState.DOWN)
     with pytest.raises(SwarmError, match="volume pgdata is on w1, which is down"):
-        move_volume(world.store, "pgdata", "w2", "ticket", NOW)
+        move_volume(world.store, "pgdata", "w2", NOW, CountingIds())
 
 
 def test_the_list_does_not_go_through_all_mounts_for_each_volume(monkeypatch: pytest.MonkeyPatch) -> None:

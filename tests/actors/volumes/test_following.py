@@ -45,7 +45,10 @@ class Raft(Actor):
 
 @pytest.mark.parametrize(
     ("kind", "follow", "nothing"),
-    [(VolumeMoves, FollowVolumeTasks(), VolumeTasks()), (DriverVolumes, FollowDriverTasks(), DriverTasks())],
+    [
+        (VolumeMoves, FollowVolumeTasks(), VolumeTasks(wants_report=True)),
+        (DriverVolumes, FollowDriverTasks(), DriverTasks()),
+    ],
 )
 async def test_a_node_with_nothing_to_do_hears_so_from_a_new_leader(
     kind: type[VolumeMoves | DriverVolumes], follow: Subscribe[Any], nothing: object, autojump_clock: Any

@@ -10,8 +10,8 @@ from swarm.model.ids import NodeId
 from swarm.model.states import Availability, MoveStep, TaskState
 from swarm.plan.doctor.facts import Finding
 from swarm.plan.doctor.volume_findings import WAIT_S, volume_findings, wait_findings
-from swarm.plan.volumes.failover import recovered, set_aside
-from swarm.plan.volumes.migration import copied
+from swarm.plan.volumes.failover import apply_failover_report, set_aside
+from swarm.plan.volumes.migration import apply_pass_report
 from tests.plan.drivers import world as drivers
 from tests.plan.volumes.replication_world import CopyingWorld, copying
 from tests.plan.volumes.world import database
@@ -116,7 +116,7 @@ def test_a_move_may_take_long_but_not_fail() -> None:
     world.pass_time(600)
     volume = world.volume()
     assert volume.move is not None and findings(world) == []
-    world.commit(Update(copied(world.store, volume, volume.move.ticket, MoveStep.COPYING, "no room")))
+    world.commit(Update(apply_pass_report(volume, volume.move.ticket, MoveStep.COPYING, world.now, "no room")))
     assert problems(world) == ["volume data does not move to w2: no room"]
     world.finish()
     assert findings(world) == []
@@ -143,7 +143,7 @@ def test_a_copy_that_cannot_be_used_and_data_that_are_not_set_aside() -> None:
     world.pass_time(60)
     recovery = world.volume().copies.recovery
     assert recovery is not None and findings(world) == []
-    world.commit_all(recovered(world.store, recovery.moment, NodeId(other), world.now, "read-only"))
+    world.commit_all(apply_failover_report(world.store, recovery.moment, NodeId(other), world.now, "read-only"))
     assert problems(world) == [f"volume data is lost, and its copy on {other} does not take its place: read-only"]
     world.go_on()
     world.commit_all(set_aside(world.store, "data", NodeId(home), "", "in use"))

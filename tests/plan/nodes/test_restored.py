@@ -11,7 +11,7 @@ from swarm.model.objects import Cluster, ClusterFile, JoinTokens, ManagerStatus,
 from swarm.model.specs import FileUse, NodeSpec, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, Role, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.nodes.restored import restore
+from swarm.plan.restore import restore
 
 KEY = ClusterFile(FileKind.SECRET, "key", FileNumber(3), b"hunter2")
 USE = FileUse(KEY.kind, KEY.name, KEY.number)

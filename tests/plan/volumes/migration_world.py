@@ -12,7 +12,7 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.states import MoveStep, TaskState
 from swarm.plan.base import Planner
-from swarm.plan.volumes.migration import begun, copied, with_others
+from swarm.plan.volumes.migration import apply_pass_report, start_move
 from swarm.plan.volumes.migration_planner import MovesPlanner
 from tests.plan import world as base
 from tests.plan.volumes.world import World
@@ -45,7 +45,7 @@ class MovingWorld(World):
         """As an operator asks for it."""
         volume = self.store.volumes.named(name)
         assert volume is not None
-        self.commit(Update(begun(volume, NodeId(target), f"by hand {self.now} {volume.version}", self.now)))
+        self.commit(Update(start_move(self.store, volume, NodeId(target), self.now, self.ids)))
 
     def copy(self) -> bool:
         """Each target copies what it is to; True if one did. A source gives nothing last that a task still writes to."""
@@ -72,8 +72,8 @@ class MovingWorld(World):
         """The passes are told, in the order in which they were made, and perhaps again later."""
         for one in self.passes:
             volume = self.store.volumes.named(one.volume)
-            if volume is not None and (after := copied(self.store, volume, one.ticket, one.step)) != volume:
-                self.commit(*with_others(self.store, volume, after))
+            if volume is not None and (after := apply_pass_report(volume, one.ticket, one.step, self.now)) != volume:
+                self.commit(Update(after))
         if not keep:
             self.passes.clear()
 

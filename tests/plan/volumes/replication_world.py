@@ -7,7 +7,7 @@ from typing import Any
 
 from attrs import evolve, frozen
 
-from swarm.actors.volumes.moves import tasks_by_node
+from swarm.actors.volumes.orders import tasks_by_node
 from swarm.model.changes import Create, Update
 from swarm.model.copies import CopyRule
 from swarm.model.events import Event
@@ -15,8 +15,8 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task, Volume
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.nodes.fencing import fence
-from swarm.plan.volumes.failover import recovered, set_aside
-from swarm.plan.volumes.replication import copied
+from swarm.plan.volumes.failover import apply_failover_report, set_aside
+from swarm.plan.volumes.replication import apply_round_report
 from swarm.plan.volumes.replication_planner import CopiesPlanner
 from tests.plan.volumes.migration_world import MovingWorld
 from tests.plan.volumes.world import database
@@ -78,7 +78,7 @@ class CopyingWorld(MovingWorld):
         for one in self.made:
             age_s = self.now - one.at
             self.commit_all(
-                copied(self.store, one.ticket, one.target, self.now, age_s=age_s, paused_s=0.1, error=error)
+                apply_round_report(self.store, one.ticket, one.target, self.now, age_s=age_s, paused_s=0.1, error=error)
             )
         if not keep:
             self.made.clear()
@@ -138,7 +138,7 @@ class CopyingWorld(MovingWorld):
     def tell_recovery(self, keep: bool = False) -> None:
         """The managers hear of both, and perhaps again later."""
         for moment, id in self.used:
-            group = recovered(self.store, moment, id, self.now)
+            group = apply_failover_report(self.store, moment, id, self.now)
             self.commit_all(group)
             for change in group:
                 assert isinstance(change, Update) and isinstance(change.object, Volume)

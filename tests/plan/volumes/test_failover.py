@@ -13,7 +13,7 @@ from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
 from swarm.plan.volumes.explain import Loss, loss_of, span
-from swarm.plan.volumes.failover import given_up, only_on, recovered, set_aside, started_from_copy
+from swarm.plan.volumes.failover import apply_failover_report, fail_over_to, given_up, only_on, set_aside
 from swarm.plan.volumes.replication_planner import CopiesPlanner
 from tests.plan.volumes.replication_world import CopyingWorld, copying
 from tests.plan.volumes.world import database
@@ -159,7 +159,7 @@ def test_only_a_node_removed_by_force_gives_its_data_up(by_force: bool) -> None:
     node, target = world.store.node(NodeId(home)), world.store.node(NodeId(other))
     assert node is not None and target is not None
     assert [volume.name for volume in only_on(world.store, node)] == ["data"]
-    assert started_from_copy(world.store, world.volume(), target, world.now) == ()
+    assert fail_over_to(world.store, world.volume(), target, world.now, world.ids) == ()
     if by_force:
         world.commit_all(given_up(world.store, node))
     world.remove_node(home)
@@ -168,7 +168,7 @@ def test_only_a_node_removed_by_force_gives_its_data_up(by_force: bool) -> None:
     if not by_force:
         found = why(world)
         assert found is not None and found.advice.startswith(f"run `swarm volume move data {other}`")
-        world.commit_all(started_from_copy(world.store, world.volume(), target, world.now))
+        world.commit_all(fail_over_to(world.store, world.volume(), target, world.now, world.ids))
         world.go_on()
         assert world.where() == [other]
     assert not world.problems
@@ -186,7 +186,7 @@ def test_errors_of_nodes_are_kept_and_reports_about_others_change_nothing() -> N
     world.lose(home)
     world.fence(home)
     world.pass_time(10)
-    world.commit_all(recovered(world.store, _moment(world), NodeId(other), world.now, "no space left"))
+    world.commit_all(apply_failover_report(world.store, _moment(world), NodeId(other), world.now, "no space left"))
     recovery = world.volume().copies.recovery
     assert recovery is not None and recovery.error == "no space left"
     world.go_on()
@@ -284,7 +284,9 @@ def test_a_copy_that_its_node_has_no_longer_is_forgotten(count: int) -> None:
     world.lose(home)
     world.fence(home)
     world.pass_time(10)
-    world.commit_all(recovered(world.store, newest.moment, newest.node_id, world.now, "deleted", is_gone=True))
+    world.commit_all(
+        apply_failover_report(world.store, newest.moment, newest.node_id, world.now, "deleted", is_gone=True)
+    )
     world.go_on()
     if older:
         assert world.where() == [older[0].hostname] and not world.problems

@@ -17,7 +17,7 @@ from swarm.plan.progress.foreseen import ForeseenMove, Foresight
 from swarm.plan.progress.foresight import Happening, foresee
 from swarm.plan.slices import in_one_go
 from swarm.plan.volumes.left_behind import WARNINGS_MAX, leave_warnings
-from swarm.plan.volumes.migration import moves_from
+from swarm.plan.volumes.migration import find_drain_moves
 from tests.plan.volumes.replication_world import CopyingWorld
 from tests.plan.volumes.world import database
 from tests.plan.world import CountingIds
@@ -168,6 +168,6 @@ def test_what_if_chooses_the_target_of_a_volume_before_other_tasks_are_replaced(
     world.add_node("w3")
     found = forecast(world, Happening(drained=frozenset({W1})))
     world.set_node("w1", availability=Availability.DRAIN)
-    ((_, target),) = moves_from(world.store, world.store.nodes())
+    (target,) = [move.target for move in find_drain_moves(world.store)]
     assert found.moves == (ForeseenMove("data", "w1", target),)
     assert [task.to for task in found.tasks if task.name == "db.1"] == [target]

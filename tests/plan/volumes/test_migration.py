@@ -7,17 +7,18 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.actors.control.volume_requests import move_volume, update_volume
+from swarm.actors.control.volume_directories import set_homes
+from swarm.actors.control.volume_requests import move_volume
 from swarm.model.changes import Advance, Update
 from swarm.model.ids import NodeId
-from swarm.model.objects import Task, Volume
+from swarm.model.objects import Move, Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ResourceRequirements, Resources, ServiceSpec
 from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import Stumbled
-from swarm.plan.volumes import migration as moves
-from swarm.plan.volumes.migration import Targets, copied, moves_from, next_step, with_others
+from swarm.plan.volumes.migration import Step, apply_pass_report, find_drain_moves, plan_step
 from swarm.plan.volumes.migration_planner import MovesPlanner
+from swarm.plan.volumes.targets import MoveTargets
 from tests.plan.volumes.migration_world import MovingWorld
 from tests.plan.volumes.world import database
 from tests.plan.world import nothing_to_do
@@ -100,7 +101,7 @@ def half_arrived() -> tuple[MovingWorld, str, str]:
     world.run()
     (home,) = world.where()
     other = "w2" if home == "w1" else "w1"
-    world.commit(*move_volume(world.store, "data", other, "t", world.now))
+    world.commit(*move_volume(world.store, "data", other, world.now, world.ids))
     world.copy()
     world.tell()
     world.pass_time(60)
@@ -126,19 +127,20 @@ def test_the_last_volume_that_arrives_brings_the_others_along() -> None:
     world, _, other = half_arrived()
     world.copy()
     world.tell()
+    world.run()
     assert world.homes() == world.homes("log") == [other] and step(world) is step(world, "log") is None
 
 
 def test_a_move_that_is_ended_while_the_service_stands_ends_for_all_of_its_volumes() -> None:
     world, home, _ = half_arrived()
-    world.commit(*move_volume(world.store, "log", home, "back", world.now))
+    world.commit(*move_volume(world.store, "log", home, world.now, world.ids))
     world.finish()
     assert world.where() == world.homes() == world.homes("log") == [home] and not world.problems
 
 
 def test_a_volume_waits_for_no_other_that_was_put_in_its_place_by_hand() -> None:
     world, _, other = half_arrived()
-    world.commit(*update_volume(world.store, "log", [other], world.now))
+    world.commit(*set_homes(world.store, "log", [other], world.now, world.ids))
     world.pass_time(10)
     assert world.where() == world.homes() == [other]
 
@@ -158,7 +160,7 @@ def test_volumes_that_services_join_move_together_also_those_without_a_task(how:
     if how == "by hand":
         world.scale(0, "db")
         world.pass_time(60)
-        world.commit(*move_volume(world.store, "log", "w2" if home == "w1" else "w1", "t", world.now))
+        world.commit(*move_volume(world.store, "log", "w2" if home == "w1" else "w1", world.now, world.ids))
     else:
         world.set_node(home, availability=DRAIN)
     world.finish()
@@ -187,18 +189,6 @@ def test_a_move_whose_node_is_lost_has_changed_nothing(lost: str, when: MoveStep
     assert world.where() == [home] and not world.problems
 
 
-def test_a_task_that_was_placed_just_before_the_stop_is_stopped_as_well() -> None:
-    world, home = running()
-    world.move("data", "w2" if home == "w1" else "w1")
-    world.run()
-    volume = world.store.volumes.named("data")
-    assert volume is not None and volume.move is not None
-    last = evolve(volume, move=evolve(volume.move, step=MoveStep.LAST))
-    assert copied(world.store, last, "another", MoveStep.LAST) is last
-    again = copied(world.store, last, volume.move.ticket, MoveStep.LAST)
-    assert again.move is not None and again.move.step is MoveStep.STOPPING
-
-
 def test_a_service_stays_where_no_other_node_can_take_it() -> None:
     world = MovingWorld("w1")
     world.add_node("old", version=VOLUME_HOMES - 1)
@@ -208,8 +198,7 @@ def test_a_service_stays_where_no_other_node_can_take_it() -> None:
     world.set_node("old", availability=ACTIVE)
     world.set_node("w1", availability=DRAIN)
     world.pass_time(60)
-    node = world.store.node(NodeId("w1"))
-    assert node is not None and moves_from(world.store, [node]) == [] and world.where() == ["w1"]
+    assert find_drain_moves(world.store) == [] and world.where() == ["w1"]
     world.add_node("w2")
     world.finish()
     assert world.where() == ["w2"] and not world.problems
@@ -272,21 +261,18 @@ def test_a_database_leaves_a_drained_node_once_another_task_has_made_room() -> N
 
 def test_a_service_that_the_planner_fails_on_keeps_no_other_data_back(monkeypatch: pytest.MonkeyPatch) -> None:
     world = full_node(2)
-    bad = world.service("db0").id
-    best = moves.Targets.best
+    choose = MoveTargets.choose
 
-    def buggy(targets: moves.Targets, task: Task) -> NodeId | None:
-        assert task.service_id != bad
-        return best(targets, task)
+    def buggy(targets, volumes):
+        assert volumes[0].name != "data0"
+        return choose(targets, volumes)
 
-    monkeypatch.setattr(moves.Targets, "best", buggy)
-    node = world.store.node(NodeId("w1"))
-    assert node is not None
-    drained = evolve(node, spec=evolve(node.spec, availability=DRAIN))
+    monkeypatch.setattr(MoveTargets, "choose", buggy)
+    world.set_node("w1", availability=DRAIN)
     with pytest.raises(Stumbled) as met:
-        moves_from(world.store, [drained])
-    assert met.value.ids == (bad,)
-    assert [volume.name for volume, _ in moves_from(world.store, [drained], met.value.ids)] == ["data1"]
+        find_drain_moves(world.store)
+    assert met.value.ids == ("data0",)
+    assert [move.volumes[0].name for move in find_drain_moves(world.store, met.value.ids)] == ["data1"]
 
 
 NODES = ("w1", "w2", "w3")
@@ -363,41 +349,33 @@ def stored(world: MovingWorld, name: str = "data") -> Volume:
 def moving(step: MoveStep, *, is_whole: bool = False) -> tuple[MovingWorld, Volume]:
     """A world whose database still runs, and its volume as if the move with the ticket `t` were at this step."""
     world, home = running()
-    volume = moves.begun(stored(world), NodeId("w2" if home == "w1" else "w1"), "t", world.now)
-    assert volume.move is not None
-    return world, evolve(volume, move=evolve(volume.move, step=step, is_whole=is_whole))
+    move = Move(NodeId(home), NodeId("w2" if home == "w1" else "w1"), "t", step, world.now, is_whole=is_whole)
+    world.commit(Update(evolve(stored(world), move=move)))
+    return world, stored(world)
 
 
 def test_a_volume_that_does_not_move_takes_no_step() -> None:
     world, _ = running()
-    assert next_step(world.store, stored(world)) == ()
+    assert plan_step(world.store, stored(world), world.now) == Step()
 
 
-def test_a_whole_copy_does_not_count_once_a_task_may_have_written_again() -> None:
-    world, volume = moving(MoveStep.LAST, is_whole=True)
-    _, stopping = moving(MoveStep.STOPPING)
-    assert next_step(world.store, volume) == (Update(stopping),)
-    (stop,) = next_step(world.store, stopping)
+@pytest.mark.parametrize("is_whole", [False, True])
+def test_final_pass_is_repeated_if_a_task_without_admission_may_have_written(is_whole: bool) -> None:
+    world, volume = moving(MoveStep.LAST, is_whole=is_whole)
+    stop, update = plan_step(world.store, volume, world.now).changes
     assert isinstance(stop, Advance) and (stop.task_id, stop.desired) == (world.running("db")[0].id, TaskState.SHUTDOWN)
+    assert (update.object.move.step, update.object.move.is_whole) == (MoveStep.STOPPING, False)
 
 
 def test_an_error_is_kept_until_the_same_step_succeeds() -> None:
     world, volume = moving(MoveStep.COPYING)
-    failed = copied(world.store, volume, "t", MoveStep.COPYING, "the disk is full")
-    assert failed.move is not None and (failed.move.step, failed.move.error) == (MoveStep.COPYING, "the disk is full")
-    assert with_others(world.store, volume, failed) == (Update(failed),)
-    assert copied(world.store, failed, "t", MoveStep.COPYING) == moving(MoveStep.COPIED)[1]
+    failed = apply_pass_report(volume, "t", MoveStep.COPYING, world.now, "the disk is full")
+    assert (failed.move.step, failed.move.error) == (MoveStep.COPYING, "the disk is full")
+    after = apply_pass_report(failed, "t", MoveStep.COPYING, world.now)
+    assert (after.move.step, after.move.error) == (MoveStep.COPIED, "")
 
 
-@pytest.mark.parametrize("step", [MoveStep.COPIED, MoveStep.STOPPING])
-def test_a_report_on_a_step_that_copies_nothing_changes_nothing(step: MoveStep) -> None:
+@pytest.mark.parametrize(("step", "ticket"), [(MoveStep.COPIED, "t"), (MoveStep.STOPPING, "t"), (MoveStep.LAST, "old")])
+def test_report_of_another_move_or_of_a_step_without_a_pass_changes_nothing(step: MoveStep, ticket: str) -> None:
     world, volume = moving(step)
-    assert with_others(world.store, volume, copied(world.store, volume, "t", step)) == ()
-
-
-def test_a_task_whose_service_is_gone_has_no_target() -> None:
-    world, home = running()
-    (task,) = world.running("db")
-    assert Targets(world.store).best(task) == ("w2" if home == "w1" else "w1")
-    world.remove("db")
-    assert Targets(world.store).best(task) is None
+    assert apply_pass_report(volume, ticket, step, world.now) is volume

@@ -69,7 +69,12 @@ def test_a_node_that_left_is_named_and_nothing_starts_elsewhere() -> None:
     )
     world.commit(Create(Node(NodeId("new"), description=machine(home), status=NodeStatus(NodeState.READY))))
     world.pass_time(60)
-    assert world.where() == ["new"] == world.homes(), "the machine has joined again, and its engine has the volume"
+    assert world.where() == [], "a hostname does not prove that it is the same disk"
+    world.remove_node("new")
+    old_release = machine(home, VOLUME_HOMES)
+    world.commit(Create(Node(NodeId("old"), description=old_release, status=NodeStatus(NodeState.READY))))
+    world.pass_time(60)
+    assert world.where() == ["old"] == world.homes(), "a node without markers is still recognized by its name"
 
 
 def test_a_service_grows_as_before_and_shrinks_to_the_copies_that_it_uses() -> None:
@@ -81,9 +86,15 @@ def test_a_service_grows_as_before_and_shrinks_to_the_copies_that_it_uses() -> N
     world.set_node(first[0], availability=DRAIN)
     world.pass_time(60)
     assert set(world.where()) == set(first[1:]), "no fourth copy"
+    world.set_node(first[0], availability=Availability.ACTIVE)
     world.scale(1, "db")
     world.pass_time(60)
-    assert world.homes() == world.where() and len(world.homes()) == 1
+    assert first[0] in world.homes(), "the original data is never forgotten"
+    world.scale(0, "db")
+    world.pass_time(60)
+    world.scale(1, "db")
+    world.pass_time(60)
+    assert world.homes() == world.where() == first[:1] and len(world.homes()) == 1
     world.scale(0, "db")
     world.pass_time(60)
     home = world.homes()

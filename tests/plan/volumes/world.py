@@ -25,6 +25,7 @@ class World(world.World):
 
     def __init__(self, nodes: str, *more: Planner[Any]) -> None:
         super().__init__(nodes, all=[Scheduler(), *world.planners(), VolumesPlanner(), *more])
+        self.ids = world.CountingIds("token")
         self.wrote: dict[str, dict[str, None]] = {}
         """By service, the nodes on which its tasks have run, in order."""
         self.checks.append(World._note)

@@ -10,7 +10,7 @@ from typing import Any
 import trio
 from attrs import evolve
 
-import swarm.actors.volumes.moves as volume_moves
+import swarm.actors.volumes.orders as volume_moves
 import swarm.plan.schedule.by_volume as placing
 import swarm.plan.volumes.failover as loss
 from swarm.model.copies import OnLoss

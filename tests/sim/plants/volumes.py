@@ -48,8 +48,8 @@ def lost_node_has_no_data() -> list[Patch]:
     """Volumes on a node that is down count as gone."""
     original = homes.places_of
 
-    def places(view: Any, volume: Any) -> Any:
-        found = original(view, volume)
+    def places(view: Any, volume: Any, claimed: Any = ()) -> Any:
+        found = original(view, volume, claimed)
         return {id: name for id, name in found.items() if view.node(id).status.state is not NodeState.DOWN}
 
     return [(homes, "places_of", places)]
@@ -62,20 +62,20 @@ def starts_beside_the_returned() -> list[Patch]:
 
 def place_is_forgotten_with_the_tasks() -> list[Patch]:
     """Only tasks say where a volume is."""
-    return [(planner, "recorded", lambda view, volume, now: view.volumes.named(volume.name))]
+    return [(planner, "record_writers", lambda view, volume, stored, now: stored)]
 
 
 def last_changes_are_left() -> list[Patch]:
     """The first copy counts as all of the data."""
-    original = steps.copied
+    original = steps.apply_pass_report
 
-    def copied(view: Any, volume: Any, ticket: str, step: Any, error: str = "") -> Any:
-        after = original(view, volume, ticket, step, error)
+    def copied(volume: Any, ticket: str, step: Any, now: Any, error: str = "") -> Any:
+        after = original(volume, ticket, step, now, error)
         if after.move is None or error:
             return after
         return evolve(after, homes=(Home(after.move.target),), move=None)
 
-    return [(volume_moves, "copied", copied)]
+    return [(volume_moves, "apply_pass_report", copied)]
 
 
 def tasks_start_while_their_data_move() -> list[Patch]:

@@ -16,11 +16,13 @@ from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.store import Store
 from swarm.plan.nodes.departure import departure
+from swarm.plan.volumes.restore import require_verification
 
 
 def restore(store: Store, manager: Node, now: Instant) -> list[str]:
     """Change `store` in place so that `manager` is its only manager. Returns the names of the removed ones."""
     assert store.cluster is not None, "a backup holds a cluster"
+    _apply(store, require_verification(store))
     forgotten = []
     for node in list(store.nodes()):
         if node.role is Role.MANAGER or node.spec.desired_role is Role.MANAGER:

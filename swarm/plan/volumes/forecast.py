@@ -1,0 +1,65 @@
+"""Predicts what healthy nodes will report about volumes, for `what-if`, `--plan` and drills. Pure."""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from swarm.model.changes import Group, Update
+from swarm.model.ids import Instant, NodeId
+from swarm.model.objects import Volume
+from swarm.model.states import MoveStep, NodeState
+from swarm.model.store.view import StoreView
+from swarm.model.volume_markers import Directory, DirectoryRole, Marker
+from swarm.plan.volumes.directories import has_reported
+from swarm.plan.volumes.failover import apply_failover_report
+from swarm.plan.volumes.migration import apply_pass_report
+
+
+def assume_node_reports(view: StoreView, now: Instant) -> list[Group]:
+    """Return the transactions that would follow if every ready node carried out its orders at once.
+
+    Replication rounds are left out: a forecast must not count on a replica that does not exist yet.
+    """
+    groups: list[Group] = []
+    failovers: dict[tuple[str, NodeId], None] = {}
+    for volume in view.volumes.all():
+        recovery = volume.copies.recovery
+        if recovery is not None and _is_ready(view, recovery.node_id):
+            failovers[recovery.moment, recovery.node_id] = None
+        elif (after := _assume_move(view, _assume_promotions(view, volume), now)) != volume:
+            groups.append((Update(after),))
+    return groups + [apply_failover_report(view, snapshot, node_id, now) for snapshot, node_id in failovers]
+
+
+def _assume_promotions(view: StoreView, volume: Volume) -> Volume:
+    for home in volume.homes:
+        is_due = home.promotion is not None and not home.promotion.error
+        if is_due and _is_ready(view, home.node_id) and has_reported(view.node(home.node_id)):
+            homes = tuple([evolve(one, promotion=None) if one is home else one for one in volume.homes])
+            volume = _with_marker(
+                evolve(volume, homes=homes), home.node_id, Marker(DirectoryRole.PRIMARY, home.generation)
+            )
+    return volume
+
+
+def _assume_move(view: StoreView, volume: Volume, now: Instant) -> Volume:
+    move = volume.move
+    if move is None or not (_is_ready(view, move.source) and _is_ready(view, move.target)):
+        return volume
+    if not move.is_whole:
+        return apply_pass_report(volume, move.ticket, move.step, now) if move.step is not MoveStep.STOPPING else volume
+    generation = volume.homes[0].generation
+    if generation is None:
+        return volume
+    return _with_marker(volume, move.source, Marker(DirectoryRole.SUPERSEDED, generation, move.successor))
+
+
+def _with_marker(volume: Volume, node_id: NodeId, marker: Marker) -> Volume:
+    others = [one for one in volume.directories if one.node_id != node_id or one.location]
+    directories = [*others, Directory(volume.name, marker, node_id=node_id)]
+    return evolve(volume, directories=tuple(sorted(directories, key=lambda one: (one.node_id, one.location))))
+
+
+def _is_ready(view: StoreView, id: NodeId) -> bool:
+    node = view.node(id)
+    return node is not None and node.status.state is NodeState.READY

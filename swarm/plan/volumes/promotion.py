@@ -1,0 +1,66 @@
+"""Builds the generation that begins when a failover or an operator chooses other data than the newest. Pure.
+
+The new generation replaces every known generation of the volume, so that no marker can overrule the decision later. It includes
+only what the chosen data provably contains, so that everything else is kept.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from attrs import evolve
+
+from swarm.model.objects import Home, Volume
+from swarm.model.volume_markers import Directory, DirectoryRole, Generation, derive_generation
+from swarm.plan.volumes.directories import newest_generations, reported_generations
+
+
+def derive_from_choice(
+    volume: Volume, replaced: Iterable[Home], chosen: Directory | None, snapshot: str, token: str
+) -> Generation:
+    """Return the generation that starts from `chosen`, or empty, in place of the homes in `replaced`.
+
+    `snapshot` is the id of the chosen replica; empty for other data.
+    """
+    own = None if chosen is None else chosen.marker.generation
+    parents = [*filter(None, [own]), *(home.generation for home in replaced if home.generation is not None)]
+    volume_ids = {parent.volume_id for parent in parents}
+    parents += newest_generations(one for one in reported_generations(volume) if one.volume_id in volume_ids)
+    includes = [snapshot, *_find_older_snapshots(volume, snapshot)] if snapshot else []
+    if chosen is not None and own is not None:
+        # Only the directory in which a generation was written has all of it. Incoming or set-aside data may be an earlier state.
+        is_complete = chosen.is_mounted_path and chosen.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.SUPERSEDED)
+        includes += [own.token, *own.includes] if is_complete and not snapshot else own.includes
+    return derive_generation(token, parents, includes)
+
+
+def _find_older_snapshots(volume: Volume, snapshot: str) -> list[str]:
+    known = [copy.moment for copy in volume.copies.kept]  # newest first
+    return known[known.index(snapshot) + 1 :] if snapshot in known else []
+
+
+def replace_homes(volume: Volume, homes: tuple[Home, ...]) -> Volume:
+    """Return the volume with other homes, and without the operations and replicas that belonged to the former ones."""
+    copies, generation = volume.copies, homes[0].generation
+    nodes = {home.node_id for home in homes}
+    kept = [one for one in copies.kept if one.node_id not in nodes and _is_included(volume, generation, one.moment)]
+    lost = [one for one in copies.lost if one.is_set_aside or one.node_id not in nodes]
+    return evolve(
+        volume,
+        homes=homes,
+        move=None,
+        copies=evolve(copies, kept=tuple(kept), round=None, recovery=None, lost=tuple(lost), failure=None),
+        verification=None,
+        move_failure=None,
+        deletions=(),
+        is_unlisted=False,
+        removed_id="",
+    )
+
+
+def _is_included(volume: Volume, generation: Generation | None, snapshot: str) -> bool:
+    """Return whether a later failover to this snapshot would go back within the new history, rather than to another one."""
+    if generation is None:
+        return True
+    sources = (one.marker.generation for one in volume.directories if one.marker.snapshot == snapshot)
+    return generation.has_all_writes_of(next(sources, None), snapshot)
