@@ -73,7 +73,7 @@ class Checkers:
     raft: RaftRules = field(factory=RaftRules)
     slots: SlotRules = field(default=Factory(lambda self: SlotRules(self.latest_clock), takes_self=True))
     files: FileRules = field(factory=FileRules)
-    excuses: list[Excuse] = field(factory=list)
+    excuses: list[Excuse] = field(factory=list, kw_only=True)
     """Reasons for which a task may still wait in a converged cluster, such as a start order."""
     _entries: dict[int, bytes] = field(factory=dict)
     """Index to the digest of the entry that was first applied there."""
