@@ -58,7 +58,7 @@ PRIVILEGED_PROGRAMS = ("unshare", "nsenter", "mount", "chroot")
 BUDGET_S = 180.0
 """The default limit for the recorded duration of all repeated tests. Starting pytest adds a few seconds for each tool."""
 
-_WRAPPER = '#!/bin/bash -p\ntrue 2>/dev/null >{record}\nexec -a {program} {path} "$@"\n'
+_WRAPPER = '#!/bin/bash -p\necho "$PYTEST_CURRENT_TEST" 2>/dev/null >>{record}\nexec -a {program} {path} "$@"\n'
 
 
 @frozen
@@ -98,10 +98,14 @@ class ToolTracer:
     def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> None:
         if call.when != "teardown":
             return
-        # Use is attributed by time, so a test also answers for the daemons of the fixtures that it shares.
-        used = {record.name for record in self._records.iterdir()}
-        for name in used:
-            (self._records / name).unlink()
+        # A record lists the tests that started the callers of a tool. A test also answers for the daemons of fixtures that it may
+        # share, but not for those of another directory: session fixtures keep running until the end.
+        used, directory = set[str](), Path(item.nodeid.partition("::")[0]).parent
+        for record in list(self._records.iterdir()):
+            starters = record.read_text(errors="replace").splitlines()
+            record.unlink()
+            if any(not test or Path(test.partition("::")[0]).parent == directory for test in starters):
+                used.add(record.name)
         undeclared = (used & TRACED_TOOLS.keys()).difference(expand_needs(list_needs(item)))
         wants_root = bool(used.intersection(PRIVILEGED_PROGRAMS) or list_needs(item, optional=True))
         item.user_properties += [("undeclared_tools", sorted(undeclared)), ("wants_root", wants_root)]

@@ -15,7 +15,7 @@ from tests.missing_tools import ROOT, ROOT_TESTS_TO, TOOL_TRACE_TO, Trace, selec
 from tests.needs import FEATURES, expand_needs
 
 EXAMPLES = """
-import shutil, subprocess, pytest
+import os, shutil, subprocess, pytest
 
 @pytest.mark.needs("git")
 def test_declared():
@@ -29,7 +29,9 @@ def test_tolerant():
         subprocess.run(["git", "--version"], check=True)
 
 def test_plain():
-    pass
+    as_foreign_daemon = os.environ | {"PYTEST_CURRENT_TEST": "elsewhere/test_other.py::test (setup)"}
+    if shutil.which("git"):
+        subprocess.run(["git", "--version"], env=as_foreign_daemon)
 
 def test_privileged():
     subprocess.run(["unshare", "--net", "true"])
