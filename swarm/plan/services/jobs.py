@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 from enum import Enum
+from itertools import count
 
 from attrs import evolve
 
@@ -213,8 +214,11 @@ def _several_runs(work: Work) -> Slices[None]:
         ctx = ServiceContext(draft, evolve(service, job_iteration=iteration))
         if isinstance(service.spec.mode, ReplicatedJob):
             numbers = map(int, ctx.view.slots_of_service(service.id))
-            active = {number for number in numbers if repair_slot(ctx, _slot_at(ctx, number)) is SlotProgress.ACTIVE}
-            _fill(ctx, service.spec.mode, active, 0)
+            slots = {number: repair_slot(ctx, _slot_at(ctx, number)) for number in numbers}
+            active = {number for number, progress in slots.items() if progress is SlotProgress.ACTIVE}
+            # Nothing is remembered between calls, so a search from slot 0 could use up every call's budget on the same slots.
+            free = next(number for number in count() if slots.get(number, SlotProgress.FREE) is SlotProgress.FREE)
+            _fill(ctx, service.spec.mode, active, free)
         else:
             _plan_nodes(ctx, {ON_NODE + node_id: tasks for node_id, tasks in ctx.tasks_by_node().items()})
     if draft.is_spent:

@@ -27,6 +27,7 @@ from swarm.model.store.store import Store
 from swarm.plan.runs import history
 from swarm.plan.runs.due import next_due
 from swarm.plan.runs.planner import RunsPlanner, run_by_hand
+from swarm.plan.services import orchestrator
 from tests.plan.world import CountingIds, World, nothing_to_do, service_progress, spec
 
 HOURLY = Schedule("0 * * * *")
@@ -387,3 +388,13 @@ def test_a_run_goes_on_while_its_task_runs_on_a_paused_node() -> None:
 def test_a_waiting_command_says_whether_runs_will_come(is_paused: bool, text: str) -> None:
     world = begun(evolve(HOURLY, is_paused=is_paused))
     assert service_progress(world.store, world.service().id, world.now).text == text
+
+
+def test_overlapping_runs_with_more_slots_than_one_plan_examines(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The search for a free slot began at slot 0 in each call, and used up the call's budget before it found one."""
+    monkeypatch.setattr(orchestrator, "SLOTS_A_PLAN", 4)
+    world = begun(evolve(HOURLY, overlap=Overlap.ALLOW), ReplicatedJob(8, 8))
+    world.lasting = True
+    world.pass_time(2 * HOUR)
+    assert states(world) == [RUNNING, RUNNING]
+    assert len(world.running()) == 16
