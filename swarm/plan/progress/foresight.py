@@ -76,7 +76,7 @@ def foresee(
         return evolve(found, tasks=_sorted(lost), outages=tuple(_outages(store, running, happening, now)))
     order = OrderPlanner(is_new_leader=happening.loses_leader)
     planners = [order if planner is OrderPlanner else planner() for planner in PLANNERS]
-    rehearsal = Rehearsal(store, planners, now, ids)
+    rehearsal = Rehearsal(store, planners, now, ids, quarantines=True)
     # Read this first: the reaper may delete the revisions of stopped tasks.
     left_behind = {task.id: tuple(map(str, untracked_state(store, task) if task.is_up else ())) for task in before}
     volumes = sorted(store.volumes.all(), key=lambda volume: volume.name)

@@ -17,6 +17,7 @@ from swarm.model.changes import Group, GroupResult
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, Version
 from swarm.model.store.store import Store
+from swarm.plan.aside import Stumbled
 from swarm.plan.base import Plan, Planner
 
 ROUNDS_MAX = 10_000
@@ -41,12 +42,18 @@ class _Seat:
     memory: Any = None
     keys: dict[str, None] = field(factory=dict)
     wake: dict[str, Instant] = field(factory=dict)
+    aside: frozenset[str] = frozenset()
+    """The objects that the planner has failed on."""
 
 
 class Rehearsal:
     """A store and the planners that run on it; see the module."""
 
-    def __init__(self, store: Store, planners: Sequence[Planner[Any]], now: Instant, ids: Ids) -> None:
+    def __init__(
+        self, store: Store, planners: Sequence[Planner[Any]], now: Instant, ids: Ids, *, quarantines: bool = False
+    ) -> None:
+        """With `quarantines`, a planner skips the objects that it fails on, as on the leader. Otherwise `Stumbled` is raised."""
+        self._quarantines = quarantines
         self.store = store
         self.now = now
         self.listener: Callable[[Sequence[Event]], None] | None = None
@@ -58,16 +65,34 @@ class Rehearsal:
     def new_leader(self) -> None:
         """Reset every planner and plan everything, as after a change of leadership."""
         for seat in self._seats:
-            seat.memory, keys = seat.planner.start(self.store)
+            self._start(seat)
+
+    def _start(self, seat: _Seat) -> None:
+        try:
+            # Planners that never report what they work `about` need not accept the second argument.
+            seat.memory, keys = seat.planner.start(self.store, *([seat.aside] if seat.aside else []))
+        except Stumbled as bug:
+            self._quarantine(seat, bug)
+        else:
             seat.keys = dict.fromkeys(keys)
             seat.wake = {}
+
+    def _quarantine(self, seat: _Seat, bug: Stumbled) -> None:
+        """Restart a planner without the objects that it failed on, since its memory may be half changed."""
+        if not self._quarantines or seat.aside.issuperset(bug.ids):
+            raise bug
+        seat.aside = seat.aside.union(bug.ids)
+        self._start(seat)
 
     def commit(self, groups: Sequence[Group], index: Version | None = None) -> tuple[list[GroupResult], list[Event]]:
         """Apply groups as the log entry `index`, by default the next one, and mark the affected keys dirty."""
         results, events = self.store.apply(groups, Version(self.store.version + 1) if index is None else index)
         for seat in self._seats:
-            for event in events:
-                seat.keys.update(dict.fromkeys(seat.planner.dirty(event, seat.memory)))
+            try:
+                for event in events:
+                    seat.keys.update(dict.fromkeys(seat.planner.dirty(event, seat.memory)))
+            except Stumbled as bug:
+                self._quarantine(seat, bug)
         if self.listener is not None:
             self.listener(events)
         return results, events
@@ -133,7 +158,11 @@ class Rehearsal:
         for key in keys:
             del seat.keys[key]
             seat.wake.pop(key, None)
-        plan = seat.planner.plan(self.store, keys, seat.memory, self.now, self._ids)
+        try:
+            plan = seat.planner.plan(self.store, keys, seat.memory, self.now, self._ids)
+        except Stumbled as bug:
+            self._quarantine(seat, bug)
+            return [], Plan(seat.memory)
         seat.memory = plan.memory
         seat.wake.update(plan.wake)
         return keys, plan

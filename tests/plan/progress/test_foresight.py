@@ -23,6 +23,7 @@ from swarm.plan.slices import in_one_go
 from tests.plan.volumes.migration_world import MovingWorld
 from tests.plan.volumes.world import database
 from tests.plan.world import CountingIds, World, spec
+from tests.sim.storm import poison
 
 HEARTBEAT_S = 2.0
 SETTINGS = ClusterSettings(heartbeat_period_s=HEARTBEAT_S)
@@ -202,3 +203,16 @@ def test_the_same_tasks_move_when_it_happens(
     placed = Counter(service_of(world, task) for task in new if task.node_id)
     assert Counter(task.name for task in found.tasks) == names
     assert Counter(task.name.partition(".")[0] for task in found.tasks if task.to) == placed
+
+
+@pytest.mark.parametrize("planner", poison.PLACES)
+def test_a_service_that_a_planner_fails_on_is_skipped_as_on_the_leader(planner: str) -> None:
+    """The exception ended the forecast, and crashed the actor `drills`."""
+    world = made()
+    world.create(spec("web", 3))
+    world.create(poison.poisonous(planner, bug=0, replicas=3))
+    world.pass_time(60)
+    with poison.bugs():
+        found = foreseen(world, lost="c")
+    (web,) = [task for task in found.tasks if task.name.startswith("web")]
+    assert web.to in ("a", "b")
