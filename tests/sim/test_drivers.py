@@ -5,11 +5,44 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
+import trio
 
-from tests.sim.plants.drivers import one_disk
-from tests.sim.plots import holds
+from swarm.model.specs import DriverVolumeSpec
+from swarm.model.states import Availability
+from swarm.testing.world import World
+from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from tests.sim.csi_storage import DRIVER
+from tests.sim.plants.drivers import Storage, database, one_disk
+from tests.sim.plots import change_node, holds
 
 
 @pytest.mark.parametrize("seed", ["1", "2"])
 def test_no_two_nodes_ever_have_the_disk_and_its_task_runs_in_the_end(seed: str) -> None:
     holds(f"disk {seed}", partial(one_disk, for_s=120))
+
+
+@pytest.mark.parametrize("is_stale", [False, True], ids=["no record", "record from before the start"])
+def test_daemon_that_lost_its_task_record_does_not_unmount_under_the_task(is_stale: bool) -> None:
+    async def story(world: World) -> None:
+        storage = Storage(world)
+        storage.is_calm = True
+        await world.boot(1, 1)
+        await change_node(world, "m1", availability=Availability.DRAIN)
+        await world.ask("m1", CreateDriverVolume(DriverVolumeSpec("data", DRIVER)))
+        await world.ask("m1", CreateService(database("1", "data")))
+        record = world.nodes["w1"].machine.task_record
+        while not record.tasks:
+            await trio.sleep(0.001)
+        earlier = dict(record.tasks) if is_stale else {}
+        await world.converge(60, stays_s=1)
+        await world.crash("w1")
+        record.tasks = earlier
+        world.network.block("w1", "m1")
+        world.start("w1")
+        await trio.sleep(5)
+        assert storage.mounted["w1"]
+        world.network.heal()
+        await world.converge(60, stays_s=1)
+
+    holds("lost record", story)

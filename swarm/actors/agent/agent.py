@@ -8,7 +8,7 @@ the first full set of assignments, the agent removes whatever its executors stil
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import partial
 
@@ -40,7 +40,7 @@ from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
 from swarm.actors.agent.tasks.operations import TaskPorts
 from swarm.actors.agent.tasks.supervisor import RuntimeFailed, TaskRemoved
 from swarm.actors.agent.tasks.tasks import AgentTasks
-from swarm.executors.base import Executor, Workload
+from swarm.executors.base import Executor, ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.specs import NodeDescription
@@ -169,6 +169,7 @@ class Agent(EnteredAgent):
         )
         if self._volumes is not None:
             self._volumes.in_use = partial(self._tasks.volumes_in_use, self._volumes.given)
+            self._volumes.knows_all_uses = partial(self._knows_all_containers, self._volumes.given)
             self.job(self._volumes.run, name="volumes")
         await self._networks.open(scope, self._store)
         await self._mesh.open(scope)
@@ -300,6 +301,15 @@ class Agent(EnteredAgent):
         owned = {id for id, known in self._tasks.known.items() if not known.was_over}
         for id in sorted(ids - owned):
             self.job(discard, keeper, id)
+
+    async def _knows_all_containers(self, given: Collection[TaskId]) -> bool:
+        """Return whether the record says which CSI volumes each of the engine's containers uses."""
+        engine = self._config.executors.get("docker")
+        try:
+            containers = frozenset[TaskId]() if engine is None else await engine.known_tasks()
+        except ExecutorError:
+            return True  # a stopped engine must not keep its volumes from moving to other nodes
+        return self._tasks.accounts_for(containers, given)
 
     async def _find_leftovers(self, keeper: Executor | FileKeeper) -> None:
         await self.in_turn(self._discard_leftovers, keeper, await tasks_kept_by(keeper))

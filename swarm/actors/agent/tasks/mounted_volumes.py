@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TypeAlias, TypeVar
 
 import trio
@@ -64,6 +64,8 @@ class VolumeKeeper:
         self._changed = changed
         self.in_use: Callable[[], Collection[Use]] = frozenset
         """What this node's tasks use."""
+        self.knows_all_uses: Callable[[], Awaitable[bool]] | None = None
+        """Returns whether `in_use` is complete. Nothing is unmounted while it is not."""
         self.given: set[TaskId] = set()
         """The tasks that have got their volumes since the daemon started."""
         self.described: tuple[DriverDescription, ...] = ()
@@ -208,10 +210,12 @@ class VolumeKeeper:
 
         while True:
             news = self._news
-            for place, names in self._unneeded():
-                if place.directory not in under_way:
-                    under_way.add(place.directory)
-                    nursery.start_soon(one, place, names)
+            # The list is computed again after the check, during which a task may have received its volume.
+            if self._unneeded() and (self.knows_all_uses is None or await self.knows_all_uses()):
+                for place, names in self._unneeded():
+                    if place.directory not in under_way:
+                        under_way.add(place.directory)
+                        nursery.start_soon(one, place, names)
             with trio.move_on_after(CHECK_S):
                 await news.wait()
 

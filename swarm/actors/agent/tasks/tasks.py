@@ -140,6 +140,19 @@ class AgentTasks:
         given.intersection_update(self.known)
         return found
 
+    def accounts_for(self, containers: Collection[TaskId], given: Collection[TaskId]) -> bool:
+        """Return whether `volumes_in_use` covers the volumes of all these containers.
+
+        It does not after the record was lost or set back, until each container was adopted or removed.
+        """
+        for known in map(self.known.get, containers):
+            if known is None or known.was_over:
+                return False
+            is_counted = known.status.state >= TaskState.READY or known.stored.task.id in given
+            if not is_counted and driver_volumes(known.stored.spec):
+                return False
+        return True
+
     async def read(self) -> None:
         """Read the tasks that were recorded before the agent started."""
         for stored in await self._record.store.open():
