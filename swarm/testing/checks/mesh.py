@@ -29,6 +29,8 @@ def wrong_ports(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) -> str:
             if plane.place is not None:
                 return f"node {node_id} serves published ports, and there are none"
             continue
+        if plane.place is None and not any(behind.values()):
+            continue  # ports without running tasks need no tables
         if plane.place is None or plane.place.me != node.number:
             return f"node {node_id} has number {node.number}, and serves published ports as {plane.place}"
         for port, tasks in behind.items():

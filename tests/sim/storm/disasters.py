@@ -6,11 +6,13 @@ from a backup. The workers run on all the while. Nothing else breaks meanwhile; 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import trio
+from cryptography.hazmat.primitives.serialization import Encoding
 
+from swarm.ca.certificates import CertificateError, load_certificates, verify_chain
 from swarm.runtime.errors import SwarmError
 from swarm.testing.faults import manager, remove
 from swarm.testing.sim_node import SimNode
@@ -48,25 +50,45 @@ async def take_backup(world: World) -> Backup:
             await trio.sleep(1.0)
 
 
-async def restored(world: World, backup: Backup) -> None:
-    """All managers are lost: one new machine begins with the backup, and whomever the cluster does not know joins anew."""
+async def restored(world: World, backup: Backup, on_restore: Callable[[], None] = lambda: None) -> None:
+    """All managers are lost: one new machine begins with the backup, and whomever the cluster does not know joins anew.
+
+    `on_restore` is called when the store has changed, before any daemon acts on it.
+    """
     managers = _managers(world)
     first = world.leader or managers[0]  # where it led, the workers look for a manager
     for node in managers:
         await world.crash(node.name, power=True)
         world.replace(node.name)
     await world.restore(first.name, backup)
+    on_restore()
     world.start(first.name)
     with _within(world, first):
         await first.ready.wait()
     known = {node.id for node in world.checkers.store.nodes()}
     for node in world.nodes.values():
-        if node.node_id in known:
+        if node.node_id in known and not _has_newer_root(world, node):
             continue
-        if node.node_id:  # a worker that came after the backup, or was a manager then
+        if node.node_id:  # a worker that came after the backup, was a manager then, or has moved to a later root
             await world.crash(node.name, power=True)
             world.replace(node.name)
         world.start(node.name)
+
+
+def _has_newer_root(world: World, node: SimNode) -> bool:
+    """Return whether a node has left the backup's root CA behind. It must join again (docs/backup.md)."""
+    cluster, renewer = world.checkers.store.cluster, node.actor("node/renewer")
+    if cluster is None or renewer is None:
+        return False
+    try:
+        verify_chain(renewer._credentials.certificate_pem, cluster.trusted_roots, node.machine.clock.now())
+    except CertificateError:
+        return True
+    return not any(root in renewer._credentials.root_pem for root in _split_pem(cluster.trusted_roots))
+
+
+def _split_pem(pem: bytes) -> list[bytes]:
+    return [certificate.public_bytes(Encoding.PEM) for certificate in load_certificates(pem)]
 
 
 def _managers(world: World) -> list[SimNode]:

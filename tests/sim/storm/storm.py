@@ -161,6 +161,8 @@ class Storm:
         await heal(world, self._activate_all)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cure, world)
+            if self.is_brief:  # its only client may never have been answered during the faults
+                nursery.start_soon(self.registers.client, world, "c0")
             await self._heal_features()
             # It wants no tasks, so that all is what was declared though the orchestrators fail on it. Its number is none of the
             # storm's, whose poison may still be there.
@@ -319,9 +321,11 @@ class Storm:
             backup = await take_backup(world)
             await self._storm(world, BACKUP_AGE_MIN)
             await heal(world, self._activate_all)
-        await restored(world, backup)
+        await restored(world, backup, self._restore_features)
         self.registers.restored(world)
         self.files.restored(world)
+
+    def _restore_features(self) -> None:
         for feature in self.story.features:
             feature.restored()
 

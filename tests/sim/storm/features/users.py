@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from swarm.actors.context import NodeNet
 from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
 from swarm.ca.credentials import Credentials
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Revision
 from swarm.model.people import MARK, Access
 from swarm.ports.entropy import SeededEntropy
-from swarm.ports.network.net import DialError
+from swarm.ports.network.net import DialError, Transport
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.testing.executor import SimulatedMachine
@@ -35,6 +36,17 @@ OWNED = (STACK, *(name for _, name in NAMES))
 """The stack, and the secrets and configs that its services use."""
 DIAL_S = 5.0
 ASK_S = 30.0
+
+
+class _WithCertificate:
+    """Presents the certificate on `anonymous` links, the only kind that has a single connection as a user's client does."""
+
+    def __init__(self, net: NodeNet) -> None:
+        self._net = net
+        self.listen = net.listen
+
+    async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> Transport:
+        return await self._net.dial(address, timeout_s=timeout_s)
 
 
 class Users(Feature):
@@ -91,11 +103,14 @@ class Users(Feature):
         ports = SimPorts(self._laptop, self.world.network, self.world.level)
         address = self.world.nodes[manager(self.world)].machine.address
         failure: SwarmError | None = None
-        async with ports.open_net() as net, open_links(net, Deaf(), clock=ports.clock, entropy=ports.entropy) as links:
+        async with (
+            ports.open_net() as net,
+            open_links(_WithCertificate(net), Deaf(), clock=ports.clock, entropy=ports.entropy) as links,
+        ):
             net.set_credentials(self._credentials)
             # Raised outside of the block, whose nursery would wrap it in an exception group.
             try:
-                link = await links.dial(address, timeout_s=DIAL_S)
+                link = await links.dial(address, anonymous=True, timeout_s=DIAL_S)
                 answer = await link.ref(actor_of(request)).ask(request, timeout_s=ASK_S)
             except DialError as error:
                 failure = SwarmError(ErrorCode.DENIED, str(error))
