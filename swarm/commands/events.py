@@ -18,6 +18,7 @@ from swarm.commands.listing import filtered
 from swarm.commands.parse import duration_s
 from swarm.model.ids import Instant
 from swarm.plan.narration import Action, ClusterEvent, Subject
+from swarm.plan.volumes.events import VolumeAction
 from swarm.ports.clock import monotonic_seconds, pause
 from swarm.runtime.errors import SwarmError
 from swarm.wire.log_lines import AGAIN
@@ -38,7 +39,7 @@ KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
     "by": lambda event: (event.by,),
 }
 """What `--filter` can name."""
-VALUES: Mapping[str, type[StrEnum]] = {"type": Subject, "action": Action}
+VALUES: Mapping[str, Sequence[StrEnum]] = {"type": [*Subject], "action": [*Action, *VolumeAction]}
 """Keys that have only these values."""
 
 
@@ -77,7 +78,7 @@ def _check_values(filters: Iterable[str]) -> None:
     """Refuse a filter that no event can ever pass."""
     for text in filters:
         key, _, value = text.partition("=")
-        if key in VALUES and value.casefold() not in tuple(VALUES[key]):
+        if key in VALUES and value.casefold() not in VALUES[key]:
             raise ValueError(f"--filter {text!r}: there is no such {key}; choose {', '.join(VALUES[key])}")
 
 

@@ -131,7 +131,8 @@ def describe_promotion(
         names = ", ".join(other.volume.name for other in companions)
         yield f"These volumes are used together with it, and go back to the same snapshot: {names}."
     if services := sorted({service for one in (view, *companions) for service in one.services}):
-        yield f"These services restart: {', '.join(services)}."
+        stays_in_place = chosen is not None and chosen.id == chosen.node and chosen.node_id in view.volume.nodes
+        yield f"These services {'continue on it' if stays_in_place else 'restart'}: {', '.join(services)}."
 
 
 def _may_be_newer(one: DirectoryView, chosen: DirectoryView | None) -> bool:

@@ -230,6 +230,6 @@ def remove(context: Context, names: Sequence[str], force: bool = False) -> None:
     views = context.ask(RemoveVolumes(tuple(names), force))
     for view in [one for one in views if one.made is None]:
         for home in view.homes:
-            output.note(f"the data stay on {home}: docker volume rm {view.volume.name} deletes them there")
+            output.note(f"the data stays on {home}: docker volume rm {view.volume.name} deletes it there")
     gone = list(map(_name, views))
     context.show(views, gone)

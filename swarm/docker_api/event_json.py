@@ -1,6 +1,6 @@
 """The cluster's events in the format of Docker's API. Pure.
 
-Docker has no events of a swarm's tasks and settings.
+Docker has no events of a swarm's tasks and settings. Its volume events are about one engine's mounts, so ours are left out.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class ApiEvent:
 def api_events(events: Iterable[ClusterEvent]) -> Iterator[ApiEvent]:
     """Those events that Docker has too."""
     for event in events:
-        if event.subject not in (Subject.TASK, Subject.CLUSTER, Subject.JOB):
+        if event.subject not in (Subject.TASK, Subject.CLUSTER, Subject.JOB, Subject.VOLUME):
             is_nameless = event.subject in _NAMELESS
             id = derived_id(event.subject, event.name, event.born_at) if is_nameless else event.id
             yield ApiEvent(event.subject, event.action, id, event.at, {"name": event.name, **event.attributes})

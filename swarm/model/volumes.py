@@ -118,6 +118,8 @@ class Volume:
     show it. It is listed again when a service uses it, and deleted with its last directory."""
     removed_id: str = ""
     """The volume id at the time of `swarm volume rm`, which permits an empty start. Empty for a volume that was not removed."""
+    changed_at: Instant = NEVER
+    """When the last update was proposed, which is the time of its events. The store actor sets it once the volume has markers."""
 
     @property
     def id(self) -> str:

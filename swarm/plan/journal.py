@@ -14,13 +14,14 @@ from typing import TypeAlias
 
 from attrs import define, evolve, field
 
-from swarm.model.changes import Delete, Group, Kind
+from swarm.model.changes import Change, Delete, Group, Kind, Update
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.events import Event
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
+from swarm.model.versions import VOLUME_GENERATIONS, group_version
 from swarm.plan.narration import KINDS, Action, ClusterEvent, Subject, events_of, is_entered, past_events
 
 EVENTS_MAX = 5_000
@@ -98,6 +99,20 @@ class Journal:
         return sorted([*traces, *recorded], key=lambda event: event.at)
 
 
+def stamp_volumes(groups: tuple[Group, ...], now: Instant) -> tuple[Group, ...]:
+    """Return a proposal with `changed_at` set in its volumes. Log entries have no time of their own for events to use."""
+
+    def stamp(change: Change) -> Change:
+        if type(change) is not Update or type(change.object) is not Volume:
+            return change
+        # A manager of an earlier release would drop the field, so it is set only in changes that no such manager gets.
+        if group_version((change,)) < VOLUME_GENERATIONS:
+            return change
+        return evolve(change, object=evolve(change.object, changed_at=now))
+
+    return tuple([tuple(map(stamp, group)) for group in groups])
+
+
 def position_of(event: ClusterEvent) -> Position:
     return event.index, event.number
 
@@ -141,7 +156,7 @@ def _time_of(change: Event, removals: dict[str, Delete]) -> Instant:
             return max(status.applied_at, NEVER if last is None else last.at)
         case Service(updated_at=at) | Revision(created_at=at) | ClusterFile(created_at=at) | Network(created_at=at):
             return at
-        case Volume(created_at=at) | DriverVolume(created_at=at):
+        case Volume(changed_at=at) | DriverVolume(created_at=at):
             return at
         case Node(status=status, changed_at=at, created_at=created_at):
             return max(status.since, at, created_at)

@@ -14,7 +14,7 @@ from attrs import field, frozen
 from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, Version, is_id
-from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task
+from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.people import MARK
 from swarm.model.reasons import ReasonCode
 from swarm.model.runs import RunState
@@ -22,11 +22,12 @@ from swarm.model.specs import ContainerSpec, Replicated
 from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import author_name, node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.volumes.events import find_volume_events
 
 MANAGERS = "managers"
 """The author of changes that no operator asked for, such as an automatic rollback."""
-KINDS = frozenset(Kind) - {Kind.REVISION, Kind.VOLUME, Kind.DRIVER_VOLUME}
-"""The tables whose changes may have events. Revisions come with their services, and homes of volumes with their tasks."""
+KINDS = frozenset(Kind) - {Kind.REVISION, Kind.DRIVER_VOLUME}
+"""The tables whose changes may have events. Revisions come with their services."""
 
 
 class Subject(StrEnum):
@@ -41,6 +42,8 @@ class Subject(StrEnum):
     CONFIG = "config"
     JOB = "job"
     """A run of a job, or one that was left out."""
+    VOLUME = "volume"
+    """A local volume. Its actions are the `VolumeAction`s."""
 
 
 class Action(StrEnum):
@@ -87,7 +90,7 @@ class ClusterEvent:
     subject: str
     """A `Subject`. Later versions may have others."""
     action: str
-    """An `Action`."""
+    """An `Action` or a `VolumeAction`."""
     id: str
     """The store's id."""
     name: str
@@ -111,6 +114,7 @@ def events_of(view: StoreView, changes: Iterable[Event], now: Instant) -> Iterat
     """The events of a committed batch, in order. `view` is the state after it, and `now` the time at which it was
     committed."""
     files: dict[str, ClusterEvent | None] = {}
+    volumes: list[ClusterEvent] = []
     for change in changes:
         match change.object:
             case Task():
@@ -122,11 +126,15 @@ def events_of(view: StoreView, changes: Iterable[Event], now: Instant) -> Iterat
                 yield from _of_node(view, node, change, now)
             case Network() as network:
                 yield _event(Subject.NETWORK, change, network.id, network.name, now, born_at=network.created_at)
+            case Volume():
+                volumes += _describe_volume_change(view, change, now)
             case Cluster() as cluster:
                 yield from _of_cluster(cluster, change, now)
             case ClusterFile() as file if file.created_at != NEVER:  # others only guard a group
                 files[f"{file.kind}/{file.name}/{file.first_at}"] = _of_file(view, file, change, now)
     yield from filter(None, files.values())
+    # Managers of an earlier release have no volume events. Putting these last gives all others the same position there.
+    yield from volumes
 
 
 def _event(
@@ -262,6 +270,24 @@ def _of_node(view: StoreView, node: Node, change: Event, now: Instant) -> Iterat
         by = node.changed_by if node.changed_at != change.before.changed_at else MANAGERS
     name = node_name(view, node.id) if change.after is not None else node.description.hostname or node.id
     yield _event(Subject.NODE, change, node.id, name, now, by=by, text=text, attributes=found, born_at=node.created_at)
+
+
+def _describe_volume_change(view: StoreView, change: Event, now: Instant) -> Iterator[ClusterEvent]:
+    before, after = change.before, change.after
+    if not isinstance(before, Volume) or not isinstance(after, Volume):
+        return
+    for event in find_volume_events(view, before, after, now):
+        yield ClusterEvent(
+            Subject.VOLUME,
+            event.action.value,
+            after.id,
+            after.name,
+            now,
+            text=event.text,
+            attributes={"node": node_name(view, event.node_id)} if event.node_id else {},
+            born_at=after.created_at,
+            index=after.version,
+        )
 
 
 def _of_file(view: StoreView, file: ClusterFile, change: Event, now: Instant) -> ClusterEvent | None:

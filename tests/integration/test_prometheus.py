@@ -20,8 +20,10 @@ from tests.conftest import TESTDATA
 
 FILES = Path(__file__).parents[2] / "swarm/actors/web/files"
 PATIENCE_S = 120
-QUIET = frozenset(("Tasks missing", "Entries that managers miss"))
-"""Panels that a healthy cluster with one manager leaves empty. Their queries have to be valid."""
+QUIET = frozenset(
+    ("Tasks missing", "Entries that managers miss", "Age of the newest copy", "Copies missing", "Volumes blocked")
+)
+"""Panels that a healthy cluster with one manager and no volumes leaves empty. Their queries have to be valid."""
 CONFIG = """
 global: {scrape_interval: 1s, evaluation_interval: 1s}
 rule_files: ["%s"]

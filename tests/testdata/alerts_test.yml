@@ -47,3 +47,49 @@ tests:
             exp_annotations:
               summary: b has 476.8MiB left on the disk of its state directory
               description: A manager with a full disk acknowledges nothing.
+  - interval: 30s
+    input_series:
+      - {series: 'swarm_volume_blocked{volume="gone"}', values: 1x40}
+      - {series: 'swarm_volume_blocked{volume="forked"}', values: 1x40}
+      - {series: 'swarm_volume_conflict{volume="forked"}', values: 1x40}
+      - {series: 'swarm_volume_replicas_desired{volume="short"}', values: 2x40}
+      - {series: 'swarm_volume_replicas_available{volume="short"}', values: 1x40}
+      - {series: 'swarm_volume_replicas_desired{volume="new"}', values: 1x40}
+      - {series: 'swarm_volume_replicas_available{volume="new"}', values: 0x20 1x20}
+      - {series: 'swarm_volume_replica_age_seconds{volume="stale"}', values: 0+30x40}
+      - {series: 'swarm_volume_replication_interval_seconds{volume="stale"}', values: 60x40}
+      - {series: 'swarm_volume_replica_age_seconds{volume="hourly"}', values: 3000+30x40}
+      - {series: 'swarm_volume_replication_interval_seconds{volume="hourly"}', values: 3600x40}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: SwarmVolumeBlocked
+      - eval_time: 3m
+        alertname: SwarmVolumeBlocked
+        exp_alerts:
+          - exp_labels: {severity: critical, volume: gone}
+            exp_annotations:
+              summary: No task can start with volume gone
+              description: "Its data is missing, outdated or unconfirmed. The remedy: swarm volume inspect gone"
+      - eval_time: 1m
+        alertname: SwarmVolumeConflict
+        exp_alerts:
+          - exp_labels: {severity: critical, volume: forked}
+            exp_annotations:
+              summary: Volume forked has diverged data on several nodes
+              description: "No task starts until you promote one directory. Compare them: swarm volume inspect forked"
+      - eval_time: 16m
+        alertname: SwarmVolumeReplicasMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, volume: short}
+            exp_annotations:
+              summary: Volume short has only 1 of its copies
+              description: "The reason: swarm volume inspect short"
+      - eval_time: 7m
+        alertname: SwarmVolumeReplicaStale
+      - eval_time: 10m
+        alertname: SwarmVolumeReplicaStale
+        exp_alerts:
+          - exp_labels: {severity: warning, volume: stale}
+            exp_annotations:
+              summary: The newest copy of volume stale is 10m 0s old
+              description: "A failover would lose all writes since then. The reason: swarm volume inspect stale"

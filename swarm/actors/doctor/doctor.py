@@ -182,7 +182,7 @@ class Doctor(OperatorsActor):
         troubled: set[str] = set()
         volumes: list[Volume | DriverVolume] = [*view.volumes.all(), *view.volumes.of_drivers.all()]
         for count, volume in enumerate(volumes, 1):
-            if own := volume_findings(view, volume):
+            if own := volume_findings(view, volume, self._clock.now()):
                 found += own
                 troubled.add(volume.id)
             if count % SLICE == 0:

@@ -261,7 +261,7 @@ async def _start_actors(
     stores: list[StoreActor] = []
 
     def new_store() -> StoreActor:
-        stores[:] = [StoreActor(raft, node.entropy, node.meters)]
+        stores[:] = [StoreActor(raft, node.entropy, node.meters, node.clock)]
         return stores[0]
 
     store = await scope.start("store", new_store)

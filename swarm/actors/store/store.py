@@ -48,7 +48,8 @@ from swarm.model.objects import StoreObject
 from swarm.model.specs import RaftSettings
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
-from swarm.plan.journal import Journal
+from swarm.plan.journal import Journal, stamp_volumes
+from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.cell import Call
@@ -100,10 +101,14 @@ class StoreActor(Actor):
     mailbox_capacity = 8192
     shutdown_s = 2.0
 
-    def __init__(self, raft: LocalRef, entropy: Entropy, meters: Meters | None = None) -> None:
+    def __init__(
+        self, raft: LocalRef, entropy: Entropy, meters: Meters | None = None, clock: Clock | None = None
+    ) -> None:
+        """`clock` only supplies the time of volume events; without it, proposals are stored as they are."""
         self._raft = raft
         self._meters = meters or Meters()
         self._entropy = entropy
+        self._clock = clock
         self._begin()
 
     def _begin(self) -> None:
@@ -141,7 +146,8 @@ class StoreActor(Actor):
             return ()
         if len(self._proposals) + len(self._unsent) >= ENTRIES_IN_FLIGHT_MAX:
             raise SwarmError(ErrorCode.UNAVAILABLE, "too many changes are under way; try again in a moment")
-        proposal = Proposal(request.groups, request.term, turn.defer())
+        groups = request.groups if self._clock is None else stamp_volumes(request.groups, self._clock.now())
+        proposal = Proposal(groups, request.term, turn.defer())
         self._send_entry(proposal)
         if proposal.sent < len(proposal.groups):
             self._unsent.append(proposal)

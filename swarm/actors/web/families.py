@@ -24,12 +24,14 @@ from swarm.actors.web.exposition import (
     label,
     labelled,
 )
-from swarm.model.ids import ServiceId
+from swarm.model.ids import Instant, ServiceId
 from swarm.model.runs import RunState
 from swarm.model.states import HALTED, UNDER_WAY, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.tally import ServiceTally, Tally
 from swarm.plan.usage import Usages
+from swarm.plan.volumes.readiness import find_problem
+from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.ports.system.own_usage import Usage
 from swarm.wire.messages.node import NodeStatusView
 
@@ -42,6 +44,8 @@ BYTES = "bytes"
 
 JOBS_MAX = 1_000
 """Jobs with samples of their own."""
+VOLUMES_MAX = 1_000
+"""Replicated volumes with samples of their own, and as many blocked ones."""
 
 
 def of_node(
@@ -274,4 +278,57 @@ def of_runs(view: StoreView) -> Iterator[MetricFamily]:
         "service",
         ((name, run.ended_at) for name, run in found.items()),
         "seconds",
+    )
+
+
+def collect_volume_metrics(view: StoreView, now: Instant) -> Iterator[MetricFamily]:
+    """Yield the state of replicated volumes, and the volumes with which no task may start."""
+    volumes = [volume for volume in view.volumes.all() if not volume.is_unlisted]
+    replicated = list(
+        islice(((it.name, health) for it in volumes if (health := assess_replicas(view, it))), VOLUMES_MAX)
+    )
+    blocked = list(islice(((it.name, problem) for it in volumes if (problem := find_problem(view, it))), VOLUMES_MAX))
+    yield by_label(
+        GAUGE,
+        "swarm_volume_replicas_desired",
+        "Replicas that a volume should have on other nodes.",
+        "volume",
+        ((name, health.rule.count) for name, health in replicated),
+    )
+    yield by_label(
+        GAUGE,
+        "swarm_volume_replicas_available",
+        "Replicas of a volume on nodes that are not down.",
+        "volume",
+        ((name, len(health.available)) for name, health in replicated),
+    )
+    yield by_label(
+        GAUGE,
+        "swarm_volume_replica_age_seconds",
+        "Age of the newest available replica of a volume. Absent while there is none.",
+        "volume",
+        ((name, max(0.0, now - health.available[0].at)) for name, health in replicated if health.available),
+        SECONDS,
+    )
+    yield by_label(
+        GAUGE,
+        "swarm_volume_replication_interval_seconds",
+        "Configured time between two replicas of a volume.",
+        "volume",
+        ((name, health.rule.every_s) for name, health in replicated),
+        SECONDS,
+    )
+    yield by_label(
+        GAUGE,
+        "swarm_volume_blocked",
+        "1 for each volume with which no task may start, because its data is missing, outdated or unconfirmed.",
+        "volume",
+        ((name, 1) for name, _ in blocked),
+    )
+    yield by_label(
+        GAUGE,
+        "swarm_volume_conflict",
+        "1 for each blocked volume that has diverged data on several nodes.",
+        "volume",
+        ((name, 1) for name, problem in blocked if problem.is_conflict),
     )

@@ -105,6 +105,7 @@ class Metrics(Actor):
         elif (tally := await self._tally_of(manager)) is not None:
             found += families.of_leader(manager.view(), tally, node.meters, len(manager.aside))
             found += families.of_usage(manager.view(), manager.usages)
+            found += families.collect_volume_metrics(manager.view(), manager.clock.now())
         return tuple(found)
 
     def _queues(self) -> Mapping[str, int]:

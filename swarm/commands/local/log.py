@@ -19,7 +19,7 @@ from swarm.commands import output
 from swarm.commands.context import fail, stop, usage
 from swarm.model.codec.changes import decode_groups
 from swarm.model.ids import Instant, Version
-from swarm.model.objects import NEVER, Node, Service, Task
+from swarm.model.objects import NEVER, Node, Service, Task, Volume
 from swarm.model.store.store import Store
 from swarm.plan.logged import describe_entry
 from swarm.ports.entropy import SystemEntropy
@@ -97,6 +97,6 @@ def _time(object: object) -> Instant:
             return max(status.applied_at, created)
         case Service(updated_at=updated):
             return updated
-        case Node(changed_at=changed):
+        case Node(changed_at=changed) | Volume(changed_at=changed):
             return changed
     return NEVER

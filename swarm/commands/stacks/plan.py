@@ -18,7 +18,7 @@ from swarm.commands.compose.stack import Stack, StackFile
 from swarm.model.copies import CopyRule, OnLoss
 from swarm.model.image import familiar_name, image_name
 from swarm.model.labels import STACK_LABEL
-from swarm.model.mounts import driver_volumes, local_volumes
+from swarm.model.mounts import driver_volumes, owned_volumes
 from swarm.model.objects import Service, name_key, network_key
 from swarm.model.published import with_known
 from swarm.model.rules.spec_changes import changed_fields
@@ -265,7 +265,7 @@ def _describe_rule_change(before: CopyRule, after: CopyRule) -> str:
 
 def list_own_volumes(stack: Stack) -> list[str]:
     """Return the names of the local volumes that are named after the stack."""
-    names = {name for spec in stack.services for name in local_volumes(spec)}
+    names = {name for spec in stack.services for name in owned_volumes(spec)}
     return sorted(name for name in names if name.startswith(f"{stack.name}_"))
 
 

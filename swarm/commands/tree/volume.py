@@ -169,7 +169,7 @@ def update(
     copy_max_age: CopyMaxAge = None,
     availability: Availability = None,
 ) -> None:
-    """Have other nodes keep copies of a volume, or say where its data are after you have moved them by hand."""
+    """Have other nodes keep copies of a volume, or say where its data is after you have moved it by hand."""
     from swarm.commands import driver_volumes, volumes
 
     wishes = volumes.Wishes(home or (), copies, copy_every, on_loss, copy_max_age)
@@ -246,9 +246,10 @@ def prune(
 @app.command("rm")
 @with_context
 def rm(context: Context, names: VolumeNames, force: Force = False) -> None:
-    """Forget volumes that no service uses, so that the next one starts anywhere. Their data stay on the nodes.
+    """Forget volumes that no service uses. Their data stays on the nodes.
 
-    Drivers delete theirs with the data, unless they existed before.
+    A later service uses that data if it can run on its node, and otherwise starts empty. Drivers delete their volumes with the
+    data, unless these existed before.
     """
     from swarm.commands import volumes
 

@@ -17,6 +17,7 @@ from swarm.model.image import image_name
 from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, Role, TaskState, UpdateState
 from swarm.model.usage import TaskUsage
 from swarm.plan.narration import Action, ClusterEvent, Subject
+from swarm.plan.volumes.events import VolumeAction
 from swarm.wire.messages.control import NodeView, ServiceView, ServiceWhy, SlotWhy, TaskView
 from swarm.wire.messages.overview import ClusterChanges
 
@@ -244,6 +245,14 @@ _HAPPENED: dict[str, tuple[Tone, str]] = {
     Action.STOP: (Tone.IDLE, "stopped"),
     Action.FAIL: (Tone.BAD, "failed"),
     Action.SKIP: (Tone.WAITING, "was left out"),
+    VolumeAction.CONFLICT: (Tone.BAD, "has a conflict"),
+    VolumeAction.RESOLVE: (Tone.GOOD, "conflict resolved"),
+    VolumeAction.FOLLOW: (Tone.WAITING, "has newer data"),
+    VolumeAction.FAILOVER: (Tone.BAD, "failed over"),
+    VolumeAction.MOVE: (Tone.GOOD, "moved"),
+    VolumeAction.ABORT: (Tone.BAD, "not moved"),
+    VolumeAction.PROMOTE: (Tone.BUSY, "promoted"),
+    VolumeAction.SET_ASIDE: (Tone.IDLE, "data set aside"),
 }
 
 

@@ -20,7 +20,9 @@ from tests.plan.world import World
 
 def findings(world: World) -> list[Finding]:
     view = world.store
-    own = {one.id: volume_findings(view, one) for one in (*view.volumes.all(), *view.volumes.of_drivers.all())}
+    own = {
+        one.id: volume_findings(view, one, world.now) for one in (*view.volumes.all(), *view.volumes.of_drivers.all())
+    }
     troubled = {name for name, found in own.items() if found}
     waits = [wait_findings(view, service, troubled, world.now) for service in view.services()]
     return [finding for found in (*own.values(), *waits) for finding in found]

@@ -87,6 +87,37 @@ groups:
           summary: "The managers hit a bug and leave {{ $value }} services as they are"
           description: "swarm svc ls marks them, and swarm svc why NAME shows the bug."
 
+      - alert: SwarmVolumeBlocked
+        expr: swarm_volume_blocked == 1 unless swarm_volume_conflict == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No task can start with volume {{ $labels.volume }}"
+          description: "Its data is missing, outdated or unconfirmed. The remedy: swarm volume inspect {{ $labels.volume }}"
+
+      - alert: SwarmVolumeConflict
+        expr: swarm_volume_conflict == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Volume {{ $labels.volume }} has diverged data on several nodes"
+          description: "No task starts until you promote one directory. Compare them: swarm volume inspect {{ $labels.volume }}"
+
+      - alert: SwarmVolumeReplicasMissing
+        expr: swarm_volume_replicas_available < swarm_volume_replicas_desired
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Volume {{ $labels.volume }} has only {{ $value }} of its copies"
+          description: "The reason: swarm volume inspect {{ $labels.volume }}"
+
+      - alert: SwarmVolumeReplicaStale
+        expr: swarm_volume_replica_age_seconds > 2 * swarm_volume_replication_interval_seconds + 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The newest copy of volume {{ $labels.volume }} is {{ $value | humanizeDuration }} old"
+          description: "A failover would lose all writes since then. The reason: swarm volume inspect {{ $labels.volume }}"
+
       - alert: SwarmCertificateExpires
         expr: swarm_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h

@@ -1,0 +1,268 @@
+"""What operators are told about a volume: events, findings of `swarm doctor`, and metrics."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from swarm.actors.control.volume_directories import promote_directory
+from swarm.actors.web.exposition import written
+from swarm.actors.web.families import collect_volume_metrics
+from swarm.docker_api.event_json import api_events
+from swarm.model.changes import Change, Create, Update
+from swarm.model.copies import Copies, Copy, CopyRound, CopyRule, Recovery, RoundFailure
+from swarm.model.ids import Instant, NodeId, Version
+from swarm.model.objects import Network, Node, NodeStatus
+from swarm.model.specs import NodeDescription
+from swarm.model.states import MoveStep, NodeState, VolumeReport
+from swarm.model.store.store import Store
+from swarm.model.versions import VERSION
+from swarm.model.volume_markers import (
+    Directory,
+    DirectoryRole,
+    Generation,
+    Marker,
+    continue_generation,
+    derive_generation,
+    start_generation,
+)
+from swarm.model.volumes import Home, Move, Verification, Volume
+from swarm.plan.doctor.volume_findings import ABORTED_MOVE_S, volume_findings
+from swarm.plan.journal import BEGINNING, Journal, stamp_volumes
+from swarm.plan.volumes.failover import apply_failover_report
+from swarm.plan.volumes.migration import cancel_move, plan_step
+from swarm.plan.volumes.reconcile import apply_report, reconcile
+from swarm.wire.messages.volumes import PromoteDirectory
+from tests.plan.world import CountingIds
+
+W1, W2, W3 = NodeId("w1"), NodeId("w2"), NodeId("w3")
+FIRST = start_generation("first")
+CURRENT = continue_generation(FIRST, "current")
+START = Instant(1_000_000)
+
+
+def make_directory(role: str, generation: Generation = CURRENT, *, size_bytes: int = 0, **marker: Any) -> Directory:
+    return Directory("data", Marker(DirectoryRole(role), generation, **marker), size_bytes=size_bytes, written_at=START)
+
+
+class Cluster:
+    """A store with three nodes, whose volume `data` has its primary on w1."""
+
+    def __init__(self) -> None:
+        self.store, self.journal, self.ids, self.now = Store(), Journal(), CountingIds(), START
+        for id in (W1, W2, W3):
+            description = NodeDescription(hostname=id, executors=("docker",), version=VERSION)
+            status = NodeStatus(NodeState.READY)
+            self.commit(Create(Node(id, description=description, status=status, volume_report=VolumeReport.RECEIVED)))
+        primary = evolve(make_directory("primary"), node_id=W1)
+        self.commit(Create(Volume("data", (Home(W1, "w1", generation=CURRENT),), directories=(primary,))))
+        self._seen = self.journal.newest
+
+    @property
+    def volume(self) -> Volume:
+        found = self.store.volumes.named("data")
+        assert found is not None
+        return found
+
+    def get_node(self, id: NodeId) -> Node:
+        found = self.store.node(id)
+        assert found is not None
+        return found
+
+    def commit(self, *changes: Change) -> None:
+        groups, index = stamp_volumes((changes,), self.now), Version(self.store.version + 1)
+        refusals, events = self.store.apply(groups, index)
+        assert not any(refusals)
+        self.journal.record(self.store, groups, events, index)
+
+    def update(self, **fields: Any) -> None:
+        self.commit(Update(evolve(self.volume, **fields)))
+
+    def report(self, id: NodeId, *directories: Directory) -> None:
+        self.commit(*apply_report(self.store, self.get_node(id), directories, self.now, self.ids))
+
+    def lose(self, id: NodeId) -> None:
+        self.commit(Update(evolve(self.get_node(id), status=NodeStatus(NodeState.DOWN))))
+        self.take_events()
+
+    def replicate(self, count: int = 1) -> None:
+        """Put a replica on w2, with an interval of one minute."""
+        self.report(W2, make_directory("replica", snapshot="snap", snapshot_at=self.now))
+        self.update(copies=Copies(CopyRule(count, 60), (Copy(W2, "w2", "snap", self.now),)))
+
+    def promote(self, directory: str, *, is_empty: bool = False) -> None:
+        self.commit(
+            *promote_directory(self.store, self.volume, PromoteDirectory("data", directory, is_empty), self.ids)
+        )
+
+    def wait(self, seconds: float) -> None:
+        self.now = Instant(self.now + seconds)
+
+    def take_events(self) -> list[str]:
+        found, self._seen = self.journal.after(self._seen), self.journal.newest
+        return [f"{event.action}: {event.text}" for event in found]
+
+    def list_findings(self, *, suggestions: bool = False) -> list[str]:
+        return [
+            one.text for one in volume_findings(self.store, self.volume, self.now) if one.is_suggestion == suggestions
+        ]
+
+    def scrape(self) -> dict[str, float]:
+        lines = written(list(collect_volume_metrics(self.store, self.now)), openmetrics=False).splitlines()
+        samples = [line.split('{volume="data"} ') for line in lines if not line.startswith("#")]
+        return {name.removeprefix("swarm_volume_"): float(value) for name, value in samples}
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    return Cluster()
+
+
+def test_a_healthy_replicated_volume_has_only_metrics(cluster: Cluster) -> None:
+    assert cluster.scrape() == {}
+    cluster.replicate()
+    cluster.report(W2, *(make_directory("replica", snapshot=name) for name in ("snap", "previous")))
+    cluster.wait(45)
+    assert cluster.take_events() == cluster.list_findings() == cluster.list_findings(suggestions=True) == []
+    assert cluster.scrape() == {
+        "replicas_desired": 1,
+        "replicas_available": 1,
+        "replica_age_seconds": 45,
+        "replication_interval_seconds": 60,
+    }
+
+
+def test_a_conflict_is_reported_until_a_promotion_ends_it(cluster: Cluster) -> None:
+    cluster.report(W2, evolve(make_directory("primary", continue_generation(FIRST, "fork")), written_at=Instant(60)))
+    text = "volume data has diverged data on w1 (last write 1970-01-12 13:46:40 UTC) and w2 (last write 1970-01-01 00:01:00 UTC)"
+    assert cluster.take_events() == [f"conflict: {text}"]
+    (finding,) = cluster.list_findings()
+    assert finding.startswith(text) and "swarm volume promote data DIRECTORY" in finding
+    assert cluster.scrape() == {"blocked": 1, "conflict": 1}
+
+    cluster.promote("w2")
+    assert cluster.take_events() == [
+        "promote: w2 becomes the primary; it was on w1",
+        "resolve: the conflict has ended; the primary is on w2",
+    ]
+    assert cluster.list_findings() == [] and cluster.scrape() == {}
+
+
+def test_a_missing_primary_is_one_finding(cluster: Cluster) -> None:
+    cluster.replicate()
+    cluster.report(W1)
+    (finding,) = cluster.list_findings()
+    assert finding.startswith("volume data is missing on w1")
+    assert cluster.scrape()["blocked"] == 1 and "conflict" not in cluster.scrape()
+
+
+def test_following_newer_data_and_setting_the_old_aside(cluster: Cluster) -> None:
+    cluster.report(W2, make_directory("primary", derive_generation("newer", [CURRENT], ())))
+    assert cluster.take_events() == ["follow: the newest data is generation 3 on w2, not the data on w1"]
+    cluster.report(W1, evolve(make_directory("superseded"), set_aside_as="data.lost-1"))
+    cluster.update(move_failure=None)
+    assert cluster.take_events() == ["set-aside: earlier data on w1 is kept as the volume data.lost-1"]
+
+
+def test_a_failover_has_its_own_time_and_the_age_of_the_snapshot(cluster: Cluster) -> None:
+    cluster.replicate()
+    cluster.lose(W1)
+    cluster.update(copies=evolve(cluster.volume.copies, recovery=Recovery(W2, "snap", successor="next")))
+    cluster.wait(180)
+    cluster.commit(*apply_failover_report(cluster.store, "snap", W2, cluster.now))
+    assert cluster.take_events() == ["failover: w1 is lost; using the copy on w2, 3 min old"]
+    event = cluster.journal.after(BEGINNING)[-1]
+    assert (event.subject, event.name, event.at, event.attributes) == ("volume", "data", cluster.now, {"node": "w2"})
+    assert list(api_events([event])) == []
+
+
+def test_promoting_a_replica_or_an_empty_directory(cluster: Cluster) -> None:
+    cluster.replicate()
+    cluster.promote("w2:snap")
+    cluster.promote("w3", is_empty=True)
+    assert cluster.take_events() == [
+        "promote: w2:snap becomes the primary; it was on w1",
+        "promote: starts empty on w3; it was on w2",
+    ]
+
+
+LAST_PASS = Move(W1, W2, "ticket", MoveStep.LAST, is_whole=True, successor="next")
+
+
+def test_a_completed_move_leaves_data_to_prune(cluster: Cluster) -> None:
+    cluster.update(move=LAST_PASS)
+    cluster.report(W2, make_directory("incoming", successor="next"))
+    cluster.report(W1, make_directory("superseded", size_bytes=2**30, successor="next"))
+    assert cluster.list_findings(suggestions=True) == []
+    cluster.commit(*plan_step(cluster.store, cluster.volume, cluster.now).changes)
+    cluster.report(W2, make_directory("primary", continue_generation(CURRENT, "next")))
+    assert cluster.take_events() == ["move: moved from w1 to w2"]
+    (finding,) = volume_findings(cluster.store, cluster.volume, cluster.now)
+    assert (finding.text, finding.remedy) == ("volume data has 1 GiB of obsolete data on w1", "swarm volume prune data")
+    assert finding.is_suggestion
+
+
+def test_an_aborted_move_is_a_problem_at_first(cluster: Cluster) -> None:
+    cluster.update(move=LAST_PASS)
+    cluster.lose(W2)
+    cluster.commit(*plan_step(cluster.store, cluster.volume, cluster.now).changes)
+    assert cluster.take_events() == ["abort: the move to w2 was aborted: node w2 is down or has left the cluster"]
+    assert cluster.list_findings() == [
+        "volume data did not move to w2 0 s ago: node w2 is down or has left the cluster"
+    ]
+    cluster.wait(ABORTED_MOVE_S + 1)
+    assert cluster.list_findings() == [] and len(cluster.list_findings(suggestions=True)) == 1
+
+
+def test_a_new_generation_on_the_same_data_is_not_a_promotion(cluster: Cluster) -> None:
+    cluster.update(verification=Verification())
+    cluster.commit(Update(reconcile(cluster.store, cluster.volume, cluster.now, cluster.ids)))
+    assert cluster.volume.homes[0].generation != CURRENT and cluster.take_events() == []
+    cluster.update(move=LAST_PASS)
+    cluster.commit(Update(cancel_move(cluster.volume)))
+    assert cluster.take_events() == ["abort: the move to w2 was canceled"]
+
+
+def test_volume_events_do_not_shift_the_positions_of_other_events(cluster: Cluster) -> None:
+    cluster.update(move=Move(W1, W2, "ticket"))
+    cluster.commit(Update(cancel_move(cluster.volume)), Create(Network("back", 1, "10.64.0.0/16")))
+    assert [(one.subject, one.number) for one in cluster.journal.after(BEGINNING)[-2:]] == [
+        ("network", 1),
+        ("volume", 2),
+    ]
+
+
+def test_a_volume_that_older_managers_can_read_gets_no_timestamp() -> None:
+    groups = ((Update(Volume("data", (Home(W1, "w1"),))),),)
+    assert stamp_volumes(groups, START) == groups
+
+
+def test_missing_replicas_are_a_finding_unless_one_is_being_added(cluster: Cluster) -> None:
+    cluster.replicate(count=2)
+    assert cluster.list_findings() == ["volume data has 1 of 2 copies on nodes that are up"]
+    cluster.update(copies=evolve(cluster.volume.copies, round=CopyRound(W1, W3, "ticket")))
+    assert cluster.list_findings() == []
+    cluster.lose(W2)
+    assert cluster.scrape() == {"replicas_desired": 2, "replicas_available": 0, "replication_interval_seconds": 60}
+
+
+def test_a_stale_replica_and_a_given_up_round_are_findings(cluster: Cluster) -> None:
+    cluster.replicate()
+    cluster.wait(420)
+    assert cluster.list_findings() == []
+    cluster.wait(60)
+    cluster.update(copies=evolve(cluster.volume.copies, failure=RoundFailure("the pause took too long", cluster.now)))
+    assert cluster.list_findings() == [
+        "volume data was not copied 0 s ago: the pause took too long",
+        "volume data should be copied every 60 s, but its copy on w2 is 8 min old",
+    ]
+
+
+def test_a_separate_primary_is_a_suggestion(cluster: Cluster) -> None:
+    cluster.report(W3, make_directory("primary", start_generation("other")))
+    assert cluster.list_findings() == []
+    assert cluster.list_findings(suggestions=True) == [
+        "volume data has unrelated data of the same name on w3, which no task uses"
+    ]
