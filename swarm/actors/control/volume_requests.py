@@ -17,6 +17,7 @@ from swarm.model.mounts import local_volumes, owned_volumes, volume_names
 from swarm.model.objects import Home, Revision, Volume
 from swarm.model.quote import quoted
 from swarm.model.rules.containers import volume_name_problem
+from swarm.model.specs import ReplicatedJob
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
@@ -191,7 +192,7 @@ def _need_leases(view: StoreView, name: str) -> None:
     """A task may only start elsewhere by itself if the one on the silent node has surely ended."""
     for service in services_using(view, name):
         is_external = name in local_volumes(service.spec) - owned_volumes(service.spec)
-        if not service.spec.at_most_one and not is_external:
+        if not (service.spec.at_most_one or is_external or isinstance(service.spec.mode, ReplicatedJob)):
             who = service.spec.name
             text = f"service {who} would run on while its node is cut off, and twice once it starts from the copy"
             hint = f"swarm svc update {who} --at-most-one, which has a cut-off node stop it"

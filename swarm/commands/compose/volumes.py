@@ -12,7 +12,7 @@ from swarm.commands.parse import size_bytes
 from swarm.model.copies import OnLoss
 from swarm.model.durations import duration_s
 from swarm.model.mounts import is_on_one_node, owned_volumes
-from swarm.model.specs import ANYWHERE, DriverVolumeSpec, Mount, ServiceSpec, Topology
+from swarm.model.specs import ANYWHERE, DriverVolumeSpec, Mount, ReplicatedJob, ServiceSpec, Topology
 from swarm.model.states import Availability, Sharing, VolumeScope
 from swarm.wire.messages.volumes import SetCopies
 
@@ -25,7 +25,9 @@ def problems(wanted: Iterable[SetCopies], specs: Iterable[ServiceSpec]) -> Itera
     """What keeps services from starting from a copy automatically."""
     names = {one.name for one in wanted if one.on_loss is OnLoss.COPY}
     for spec in specs:
-        if not spec.at_most_one and (found := sorted(names & owned_volumes(spec))):
+        if not (spec.at_most_one or isinstance(spec.mode, ReplicatedJob)) and (
+            found := sorted(names & owned_volumes(spec))
+        ):
             yield f"service {spec.name} needs x-at-most-one: true, since volume {found[0]} has on_loss: copy"
 
 

@@ -3,6 +3,8 @@
 Starting from a replica without an operator is only safe if the task on the unreachable node has certainly stopped, and only
 the leases of `--at-most-one` ensure that. Every service that mounts such a volume therefore needs the flag. Setting the rule on
 a volume checks its services; this module is the check for the other direction, when a service changes.
+
+Jobs cannot have the flag, and external mounts do not need it. A failover waits while such a task is unfinished on the lost node.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from swarm.model.store.view import StoreView
 def find_unprotected_volumes(view: StoreView, service_id: ServiceId, spec: ServiceSpec) -> list[str]:
     """Return the sorted names of the volumes with `--on-loss copy` that the spec mounts without `--at-most-one`."""
     sources = owned_volumes(spec)
-    if spec.at_most_one or not sources:
+    if spec.at_most_one or isinstance(spec.mode, ReplicatedJob) or not sources:
         return []
     automatic = {volume.name for volume in view.volumes.all() if volume.copies.rule.on_loss is OnLoss.COPY}
     if not automatic:
@@ -47,7 +49,5 @@ def describe_conflict(spec: ServiceSpec, volume: str) -> str:
 
 def _list_slots(spec: ServiceSpec) -> range:
     """Return the slots that the service can have without another request."""
-    if isinstance(spec.mode, ReplicatedJob):
-        return range(spec.mode.total_completions)
     replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else 1
     return range(1, max(1, replicas, spec.autoscale.replicas_max if spec.autoscale else 0) + 1)

@@ -34,17 +34,18 @@ def world() -> World:
     return World("a b")
 
 
-@pytest.mark.parametrize(
-    ("spec", "hint"),
-    [(make_spec(), "--at-most-one"), (evolve(make_spec(), mode=ReplicatedJob()), "a job cannot")],
-    ids=["service", "job"],
-)
-def test_new_service_without_the_flag_is_refused(world: World, spec: ServiceSpec, hint: str) -> None:
+def test_job_such_as_a_nightly_dump_may_mount_the_volume(world: World) -> None:
+    add_volume(world)
+    create(world, evolve(make_spec(), mode=ReplicatedJob()))
+    assert isinstance(world.service("db").spec.mode, ReplicatedJob)
+
+
+def test_new_service_without_the_flag_is_refused(world: World) -> None:
     add_volume(world)
     with pytest.raises(SwarmError, match="volume data has --on-loss copy") as refused:
-        create(world, spec)
+        create(world, make_spec())
     assert refused.value.code is ErrorCode.PRECONDITION
-    assert hint in refused.value.details["hint"]
+    assert "--at-most-one" in refused.value.details["hint"]
     assert "swarm volume update data --on-loss wait" in refused.value.details["hint"]
 
 

@@ -82,7 +82,7 @@ def check_automatic_failover(view: StoreView, id: ServiceId, spec: ServiceSpec) 
     """Refuse a spec that would use a volume with `--on-loss copy` without `--at-most-one`."""
     volume = find_newly_unprotected_volume(view, id, spec)
     if volume is not None:
-        hint = _suggest_protection(spec, volume)
+        hint = _suggest_protection(volume)
         raise SwarmError(ErrorCode.PRECONDITION, describe_conflict(spec, volume), {"hint": hint})
 
 
@@ -90,12 +90,11 @@ def _warn_of_unprotected_volumes(view: StoreView, spec: ServiceSpec) -> Iterator
     """Warn of conflicts that already exist, which `check_automatic_failover` tolerates."""
     service = view.service_named(spec.name)
     for volume in find_unprotected_volumes(view, service.id, spec) if service is not None else ():
-        yield f"{describe_conflict(spec, volume)}; {_suggest_protection(spec, volume)}"
+        yield f"{describe_conflict(spec, volume)}; {_suggest_protection(volume)}"
 
 
-def _suggest_protection(spec: ServiceSpec, volume: str) -> str:
-    turn_off = f"turn automatic failover off first: swarm volume update {volume} --on-loss wait"
-    return f"a job cannot have --at-most-one; {turn_off}" if is_job(spec) else f"use --at-most-one, or {turn_off}"
+def _suggest_protection(volume: str) -> str:
+    return f"use --at-most-one, or turn automatic failover off first: swarm volume update {volume} --on-loss wait"
 
 
 def _held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
