@@ -42,7 +42,7 @@ def drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
     )
     texts = [f"{count} {text}" if _UNPLACED in text else text for text, count in waits.items()]
     migrations = [] if node is None or state is NodeState.DOWN else _describe_migrations(view, node, is_idle=not held)
-    texts += migrations
+    texts += migrations or (_describe_failed_moves(view, node_id) if held else [])
     if not held and not migrations:
         return DrainProgress(node_id, 0, converged=True, left_behind=drain_warnings(view, node_id))
     if state in (NodeState.DISCONNECTED, NodeState.UNKNOWN):
@@ -68,6 +68,13 @@ def _describe_migrations(view: StoreView, node: Node, *, is_idle: bool) -> list[
             for one in pending
         ]
     return found
+
+
+def _describe_failed_moves(view: StoreView, node_id: NodeId) -> list[str]:
+    failures = [
+        (one.name, one.move_failure) for one in view.volumes.all() if one.move_failure and one.nodes == [node_id]
+    ]
+    return [f"volume {name} did not move to {node_name(view, it.target)}: {it.error}" for name, it in failures]
 
 
 def _unplaced(view: StoreView, task: Task) -> str:

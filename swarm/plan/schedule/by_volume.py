@@ -20,7 +20,7 @@ from swarm.plan.schedule.companions import companion_of, stay_with_companion, st
 from swarm.plan.schedule.filters import failure, is_ready, obstacle
 from swarm.plan.schedule.fleet import Fleet
 from swarm.plan.schedule.need import Demand
-from swarm.plan.volumes.placement import Stay, stay_of, volumes_of
+from swarm.plan.volumes.placement import Stay, is_held_by_failed_move, stay_of, volumes_of
 
 Claims: TypeAlias = "dict[str, set[NodeId]]"
 """By volume, the nodes that its tasks get in this plan."""
@@ -54,7 +54,8 @@ def _both(one: Stay | None, other: Stay | None) -> Stay | None:
     """Nodes that suit both."""
     if one is None or other is None:
         return one or other
-    return Stay(one.nodes & other.nodes, f"{one.text}; {other.text}", other.elsewhere, remedy=other.remedy)
+    nodes, text = one.nodes & other.nodes, f"{one.text}; {other.text}"
+    return Stay(nodes, text, other.elsewhere, remedy=other.remedy, allows_drained=one.allows_drained)
 
 
 def _in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
@@ -67,7 +68,8 @@ def _in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
         return frozenset()
     others = view.slots_of_service(task.service_id).get(task.slot, ())
     nodes = {other.node_id for other in others if other.is_on_node}
-    return frozenset([id for id in nodes if (node := view.node(id)) is not None and is_ready(node)])
+    is_held = is_held_by_failed_move(view, service.spec, service.id, task.slot)
+    return frozenset([id for id in nodes if (node := view.node(id)) is not None and (is_held or is_ready(node))])
 
 
 def claim(view: StoreView, claims: Claims, service: Service, spec: ServiceSpec, task: Task, node_id: NodeId) -> None:

@@ -84,6 +84,20 @@ def is_ready(node: Node) -> bool:
     return node.status.state is _READY and node.spec.availability is _ACTIVE
 
 
+def is_available_for(need: Need, node: Node) -> bool:
+    """Return whether the node accepts this task. A drained node takes back a task whose volume has failed to move."""
+    if is_ready(node):
+        return True
+    stay, is_drained = need.stay, node.spec.availability is Availability.DRAIN
+    return (
+        stay is not None
+        and stay.allows_drained
+        and is_drained
+        and node.status.state is _READY
+        and node.id in stay.nodes
+    )
+
+
 def is_offer_changed(before: Node, after: Node) -> bool:
     """Whether a node has changed in a way that constraints or reservations can see."""
     return (
@@ -96,7 +110,7 @@ def is_offer_changed(before: Node, after: Node) -> bool:
 
 def fixed_failure(need: Need, node: Node) -> Filter | None:
     """The first filter that the node fails regardless of its tasks; None if it passes them all."""
-    if node.status.state is not _READY or node.spec.availability is not _ACTIVE:
+    if (node.status.state is not _READY or node.spec.availability is not _ACTIVE) and not is_available_for(need, node):
         return Filter.READY
     if need.unreadable or not need.matcher.matches(node):
         return Filter.CONSTRAINTS
@@ -194,7 +208,7 @@ def failures(demand: Demand, room: Room, replicas: int) -> tuple[Filter, ...]:
     """All filters that the node fails, in order."""
     need, node, description = demand.need, room.node, room.node.description
     checks = {
-        Filter.READY: is_ready(node),
+        Filter.READY: is_available_for(need, node),
         Filter.CONSTRAINTS: not need.unreadable and need.matcher.matches(node),
         Filter.PLATFORM: not need.platforms or any(_has_platform(p, description.platform) for p in need.platforms),
         Filter.RUNTIME: need.runtime in description.executors,

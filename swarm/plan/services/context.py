@@ -26,6 +26,7 @@ from swarm.plan.nodes.liveness import GRACE_PERIODS
 from swarm.plan.nodes.patience import patience_s
 from swarm.plan.schedule.need import Need, need_of
 from swarm.plan.services.keys import SlotId, slot_key
+from swarm.plan.volumes.placement import is_held_by_failed_move
 
 DEFAULT_HEARTBEAT_S = 5.0
 DEFAULT_CONFIG = UpdateConfig()
@@ -179,7 +180,12 @@ class ServiceContext:
         # Whether a task has a lease depends on its own revision. The service's current spec differs from that while an
         # update that adds or removes `at_most_one` has not reached the task.
         judged = self._judged(task.node_id)
-        return judged if judged == _WELL else self._judge_for_spec(task.node_id, self.spec_of(task))
+        if judged == _WELL:
+            return judged
+        condition, lost_at = self._judge_for_spec(task.node_id, spec := self.spec_of(task))
+        if condition is NodeCondition.DRAINED and is_held_by_failed_move(self.view, spec, task.service_id, task.slot):
+            return NodeCondition.FINE, lost_at  # the next move stops it
+        return condition, lost_at
 
     def _judge_for_spec(self, node_id: NodeId, spec: ServiceSpec) -> _Judged:
         node = self.view.node(node_id) if spec.at_most_one else None

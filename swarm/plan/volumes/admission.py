@@ -54,8 +54,6 @@ def admit_task(
             stored or create_unlisted(name, now), node.id, [it for it in scanned if it.volume == name]
         )
         volume = reconcile(view, volume, now, ids)
-        if not volume.homes and (stored is None or stored.is_unlisted):
-            volume = evolve(volume, is_unlisted=True)  # until a task really starts with it
         reports += store_volume(stored, volume)
         reason = _find_wait_reason(view, volume, node, is_owned=source in owned)
         if not reason and source in owned and node.id not in volume.nodes:

@@ -52,6 +52,8 @@ class Stay:
     """The volumes that can be moved."""
     remedy: str = ""
     """What an operator has to do, where waiting does not help."""
+    allows_drained: bool = False
+    """Whether the task may start on one of `nodes` although it is drained. See `is_held_by_failed_move`."""
 
 
 @frozen
@@ -93,6 +95,7 @@ def stay_of(
         "; ".join(stay.text for stay in stays),
         names=tuple([name for stay in stays for name in stay.names]),
         remedy=next((stay.remedy for stay in stays if stay.remedy), ""),
+        allows_drained=is_held_by_failed_move(view, spec, service.id, slot),
     )
 
 
@@ -112,6 +115,26 @@ def _restrict_nodes(view: StoreView, service: Service, volume: LocalVolume, clai
     moves = "" if stored is None or stored.move is None else _describe_move(view, stored.move)
     text = f"volume {volume.name}{moves} is on {listed(sorted((present or places).values()))}"
     return Stay(frozenset(present), text if present else f"{text}, which left the cluster", names=(volume.name,))
+
+
+def is_held_by_failed_move(view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> bool:
+    """Return whether a move has stopped this slot and was then aborted.
+
+    The slot must run again where its data is, even on a drained node. The drain retries the move later.
+    """
+    if not isinstance(spec.mode, Replicated):
+        return False
+    for name in volume_names(spec, service_id, slot):
+        volume = view.volumes.named(name)
+        if (
+            volume is not None
+            and volume.move_failure is not None
+            and volume.move_failure.count
+            and len(volume.homes) == 1
+        ):
+            node = view.node(volume.homes[0].node_id)
+            return node is not None and not node.spec.stops_stuck
+    return False
 
 
 def find_blocking_problem(view: StoreView, volume: Volume) -> Problem | None:

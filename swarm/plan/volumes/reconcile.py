@@ -104,11 +104,10 @@ def _is_still_there(volume: Volume, node_id: NodeId, location: str, token: str) 
 
 
 def _discover_home(view: StoreView, volume: Volume) -> Volume:
-    """List a volume that a service has begun to use, and attach it to data that nodes already have under its name."""
+    """Attach a volume that a service has begun to use to the data that nodes already have under its name."""
     services = services_using(view, volume.name)
     if not services:
         return volume
-    volume = evolve(volume, is_unlisted=False)
     primaries = [
         one
         for generation in newest_generations(reported_generations(volume))
@@ -119,8 +118,8 @@ def _discover_home(view: StoreView, volume: Volume) -> Volume:
         # The data was created after a backup, or comes from another cluster. Tasks wait for it even if only traces are left.
         newest = newest_generations(reported_generations(volume))
         if not primaries:
-            return evolve(volume, homes=(Home(NO_NODE, generation=newest[0]),)) if newest else volume
-        return evolve(volume, homes=(_build_home(view, primaries[0]),))
+            return evolve(volume, homes=(Home(NO_NODE, generation=newest[0]),), is_unlisted=False) if newest else volume
+        return evolve(volume, homes=(_build_home(view, primaries[0]),), is_unlisted=False)
     # `swarm volume rm` permits an empty start, so the old data is used only if that does not keep the service waiting.
     for directory in primaries:
         node, generation = view.node(directory.node_id), directory.marker.generation
@@ -128,7 +127,7 @@ def _discover_home(view: StoreView, volume: Volume) -> Volume:
         is_usable = node.status.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
         is_allowed = all(matcher(service.spec.task.placement.constraints).matches(node) for service in services)
         if generation.volume_id == volume.removed_id and is_usable and is_allowed:
-            return evolve(volume, homes=(_build_home(view, directory),), removed_id="")
+            return evolve(volume, homes=(_build_home(view, directory),), is_unlisted=False, removed_id="")
     return volume
 
 

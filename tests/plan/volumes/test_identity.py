@@ -1,0 +1,430 @@
+"""A task starts only on the generation that the store names, and the store follows what the markers prove."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+from hypothesis import given
+from hypothesis import strategies as st
+
+from swarm.actors.control.volume_requests import move_volume, remove_volumes, volume_views
+from swarm.actors.volumes.orders import tasks_by_node
+from swarm.model.changes import Update
+from swarm.model.copies import OnLoss
+from swarm.model.specs import EXTERNAL, Placement, ReplicatedJob
+from swarm.model.states import Availability, MoveStep, NodeState, Role, TaskState
+from swarm.model.volume_markers import Marker, continue_generation, derive_generation, start_generation
+from swarm.plan.volumes.explain import loss_of
+from swarm.plan.volumes.failover import given_up
+from swarm.plan.volumes.forecast import assume_node_reports
+from swarm.plan.volumes.migration import ERROR_GRACE_S, FINAL_PASS_S_MIN, RETRY_S, apply_pass_report
+from swarm.plan.volumes.reconcile import reconcile
+from swarm.plan.volumes.replication import give_up_round
+from swarm.runtime.errors import SwarmError
+from tests.plan.volumes.marker_world import (
+    INCOMING,
+    OPAQUE,
+    PRIMARY,
+    REPLICA,
+    SUPERSEDED,
+    UNMARKED,
+    MarkerWorld,
+    started,
+)
+from tests.plan.volumes.world import database
+
+
+def pinned(spec, node):
+    return evolve(spec, task=evolve(spec.task, placement=Placement(constraints=(f"node.hostname=={node}",))))
+
+
+def test_volume_is_marked_before_its_first_task_runs():
+    world = MarkerWorld()
+    world.held.add("promotions")
+    world.start_on("w1")
+    assert world.where() == [] and world.homes() == ["w1"]
+    world.held.clear()
+    world.pass_time(1)
+    assert world.where() == ["w1"] and world.marker("w1") == Marker(PRIMARY, world.volume().homes[0].generation)
+
+
+def test_task_that_never_gets_to_start_does_not_bind_the_volume():
+    world = MarkerWorld()
+    world.refused.add("1")
+    world.start_on("w1")
+    assert volume_views(world.store) == ()
+
+
+@pytest.mark.parametrize("left", [None, Marker(UNMARKED), Marker(PRIMARY, start_generation("another"))])
+def test_task_waits_if_its_node_no_longer_has_the_data(left):
+    world = started()
+    world.disks["w1"].clear()
+    if left is not None:
+        world.put("w1", left, is_empty=True)
+    world.restart_task()
+    (task,) = world.live("db")
+    assert world.where() == [] and "volume data" in (task.status.error or world.waits[task.id])
+    service = world.service("db")
+    assert "swarm volume promote data" in loss_of(world.store, service.spec, service.id, 1, world.now).advice
+
+
+def test_daemon_that_cannot_mark_still_starts_tasks_but_never_on_a_missing_volume():
+    world = MarkerWorld()
+    world.put("w1", Marker(OPAQUE))
+    world.start_on("w1")
+    assert world.where() == ["w1"] and world.volume().homes[0].generation is None
+    world.disks["w1"].clear()
+    world.restart_task()
+    assert world.where() == [] and "is missing on w1" in world.problem()
+
+
+def test_unmarked_data_is_adopted_while_its_task_runs():
+    world = started()
+    (task,) = world.running("db")
+    volume = world.volume()
+    world.put("w1", Marker(UNMARKED))
+    world.commit(Update(evolve(volume, homes=(evolve(volume.homes[0], generation=None),), directories=())))
+    world.pass_time(1)
+    assert world.marker("w1").role is PRIMARY and world.running("db")[0].id == task.id
+
+
+def test_source_is_superseded_before_the_target_becomes_the_primary():
+    world = started()
+    first = world.marker("w1").generation
+    world.held.add("supersessions")
+    world.move("w2")
+    assert (world.marker("w1").role, world.marker("w2").role, world.where()) == (PRIMARY, INCOMING, [])
+    world.held.clear()
+    world.pass_time(5)
+    assert (world.marker("w1").role, world.marker("w2").role, world.where()) == (SUPERSEDED, PRIMARY, ["w2"])
+    assert world.marker("w2").generation.has_all_writes_of(first) and world.marker("w2").generation.number == 2
+
+
+def test_late_order_to_supersede_does_not_match_after_an_aborted_move():
+    world = started()
+    world.held.add("supersessions")
+    world.move("w2")
+    (late,) = tasks_by_node(world.store)["w1"].supersessions
+    world.move("w1")
+    assert world.where() == ["w1"] and world.marker("w1").generation.token != late.token
+
+
+@pytest.mark.parametrize(("error", "limit_s"), [("", FINAL_PASS_S_MIN), ("the disk is full", ERROR_GRACE_S)])
+def test_final_pass_that_hangs_or_fails_restarts_the_service_at_the_source(error, limit_s):
+    world = started()
+    world.held.add("last")
+    world.move("w2")
+    if error:
+        world.commit(
+            Update(apply_pass_report(world.volume(), world.volume().move.ticket, MoveStep.LAST, world.now, error))
+        )
+    assert world.where() == []
+    world.pass_time(limit_s + 1)
+    assert world.where() == ["w1"] and world.volume().move_failure.error == (error or "the final pass took too long")
+
+
+def test_drain_pauses_after_an_aborted_move_and_then_tries_another_node():
+    world = started()
+    world.held.add("last")
+    world.set_node("w1", availability=Availability.DRAIN)
+    world.pass_time(FINAL_PASS_S_MIN + 10)
+    failed = world.volume().move_failure.target
+    assert world.volume().move is None and world.where() == ["w1"], "the service runs, although its node is drained"
+    world.held.clear()
+    world.pass_time(RETRY_S)
+    assert world.where() == world.homes() == sorted({"w2", "w3"} - {failed})
+
+
+def test_activating_the_node_ends_a_drain_in_its_final_pass():
+    world = started()
+    world.held.add("last")
+    world.set_node("w1", availability=Availability.DRAIN)
+    world.pass_time(10)
+    world.set_node("w1", availability=Availability.ACTIVE)
+    world.pass_time(5)
+    assert world.where() == ["w1"]
+
+
+def test_drain_moves_a_volume_without_tasks():
+    world = started()
+    world.scale(0, "db")
+    world.pass_time(30)
+    world.set_node("w1", availability=Availability.DRAIN)
+    world.pass_time(10)
+    assert world.homes() != ["w1"]
+
+
+def test_drain_lets_a_job_finish_before_its_volume_moves():
+    world = MarkerWorld()
+    world.lasting = True
+    world.start_on("w1", database(mode=ReplicatedJob()))
+    world.set_node("w1", availability=Availability.DRAIN)
+    world.pass_time(600)
+    assert world.where() == ["w1"] and world.volume().move.step is MoveStep.COPIED
+    world.lasting = False
+    world.pass_time(10)
+    assert [task.status.state for task in world.tasks("db")] == [TaskState.COMPLETE] and world.homes() != ["w1"]
+
+
+@pytest.mark.parametrize(("obstacle", "text"), [("constraint", "needs node.hostname == w1"), ("drain", "drained")])
+def test_move_to_a_node_that_cannot_run_the_service_is_refused(obstacle, text):
+    world = MarkerWorld()
+    world.start_on("w1", pinned(database(), "w1") if obstacle == "constraint" else database())
+    if obstacle == "drain":
+        world.set_node("w2", availability=Availability.DRAIN)
+    with pytest.raises(SwarmError, match=f"service db cannot run on w2: .*{text}"):
+        world.move("w2")
+
+
+@pytest.mark.parametrize("during_move", [False, True])
+def test_restored_store_follows_a_volume_that_has_moved_since(during_move):
+    world = started()
+    if during_move:
+        world.apply(move_volume(world.store, "data", "w2", world.now, world.ids))
+    backup = world.volume()
+    world.move("w2")
+    newest = world.marker("w2").generation
+    world.silent.add("w2")
+    world.restore(backup)
+    world.pass_time(30)
+    assert world.volume().move is None and world.where() == [] and world.problem()
+    world.silent.clear()
+    world.pass_time(30)
+    assert world.where() == ["w2"] and world.marker("w2").generation.descends_from(newest)
+
+
+def test_restored_store_completes_a_move_that_had_superseded_its_source():
+    world = started()
+    backup = world.volume()
+    world.held.add("promotions")
+    world.move("w2")
+    assert (world.marker("w1").role, world.marker("w2").role) == (SUPERSEDED, INCOMING)
+    world.restore(backup)
+    world.held.clear()
+    world.pass_time(30)
+    assert world.where() == ["w2"]
+
+
+def test_restored_volume_waits_for_a_replica_holder_that_is_down():
+    world = started(nodes="w1 w2")
+    world.replicate()
+    backup = world.volume()
+    world.fence("w1")
+    assert world.where() == ["w2"]
+    world.set_node("w2", state=NodeState.DOWN)
+    world.restore(backup)
+    world.set_node("w1", state=NodeState.READY)
+    world.pass_time(600)
+    assert "w1" not in world.where() and "waiting for a report from w2" in world.problem()
+    world.set_node("w2", state=NodeState.READY)
+    world.pass_time(30)
+    assert world.where() == ["w2"] and world.marker("w1") is None, "the former primary is set aside"
+
+
+def test_restored_volume_waits_for_a_former_manager_that_held_a_replica():
+    world = started(nodes="w1 m1")
+    world.commit(Update(evolve(world.store.node("m1"), role=Role.MANAGER)))
+    world.replicate()
+    world.restore(world.volume())
+    world.remove_node("m1")
+    world.restart_task()
+    assert world.where() == [] and "waiting for a report from m1" in world.problem()
+    world.disks["rejoined"] = world.disks["m1"]
+    world.add_node("rejoined", hostname="m1")
+    world.pass_time(30)
+    assert world.where() == ["w1"] and [copy.node_id for copy in world.volume().copies.kept] == ["rejoined"]
+
+
+def test_newer_data_that_turns_up_after_a_restore_is_a_conflict():
+    world = started()
+    first = world.marker("w1").generation
+    world.set_node("w3", state=NodeState.DOWN)
+    world.put("w3", Marker(PRIMARY, derive_generation("late", [first], ())), written_at=1_800_000_000.0)
+    world.restore(world.volume())
+    world.pass_time(30)
+    assert world.problem() == ""
+    world.set_node("w3", state=NodeState.READY)
+    world.pass_time(30)
+    assert world.problem() == "volume data has diverged data on w1 and w3 (last write 2027-01-15 08:00:00 UTC)"
+    assert world.where() == ["w1"] and tasks_by_node(world.store)["w1"].measured == ("data",)
+    with pytest.raises(SwarmError, match="diverged"):
+        world.move("w2")
+    world.restart_task()
+    assert world.where() == [] and world.marker("w3").role is PRIMARY
+
+
+@pytest.mark.parametrize("is_same_disk", [False, True])
+def test_rejoined_machine_is_recognized_by_its_marker_and_not_by_its_name(is_same_disk):
+    world = started(nodes="w1 w2")
+    world.replicate()
+    world.set_node("w1", state=NodeState.DOWN)
+    world.disks["new"] = world.disks["w1"] if is_same_disk else {}
+    world.add_node("new", hostname="renamed" if is_same_disk else "w1")
+    world.pass_time(600)
+    assert "new" not in world.where(), "a node that is only down keeps its volumes"
+    world.apply(given_up(world.store, world.store.node("w1")))
+    world.remove_node("w1")
+    world.pass_time(60)
+    assert world.where() == (["new"] if is_same_disk else ["w2"])
+
+
+def test_former_primary_is_set_aside_also_if_its_machine_rejoins_as_a_new_node():
+    world = started(nodes="w1 w2")
+    world.replicate()
+    world.fence("w1")
+    world.remove_node("w1")
+    world.disks["new"] = world.disks["w1"]
+    world.add_node("new")
+    world.pass_time(30)
+    (lost,) = world.volume().copies.lost
+    assert (lost.node_id, lost.is_set_aside, world.where()) == ("new", True, ["w2"])
+    del world.disks["new"]["data", lost.name]
+    world.pass_time(1)
+    assert world.volume().copies.lost == ()
+
+
+def test_replica_that_its_holder_no_longer_has_does_not_count():
+    world = started(nodes="w1 w2")
+    world.replicate()
+    world.held.add("copies")
+    world.disks["w2"].clear()
+    world.pass_time(1)
+    assert world.volume().copies.kept == () and world.volume().copies.round is not None
+
+
+def test_replicas_do_not_count_after_copies_are_turned_off():
+    world = started()
+    world.replicate()
+    world.replicate(0, None)
+    world.fence("w1")
+    assert world.volume().copies.kept == () and world.where() == []
+
+
+@pytest.mark.parametrize(("stale_s", "target"), [(300, ["w2"]), (900, [])])
+def test_automatic_failover_respects_the_maximum_age(stale_s, target):
+    world = MarkerWorld("w1 w2")
+    world.start_on("w1", evolve(database(), at_most_one=True))
+    world.replicate(1, 60.0, on_loss=OnLoss.COPY, max_age_s=600.0)
+    world.held.add("copies")
+    world.pass_time(stale_s)
+    (task,) = world.running("db")
+    world.set_node("w1", state=NodeState.DOWN)
+    world.report(task.id, TaskState.ORPHANED)
+    world.pass_time(60)
+    assert world.where() == target
+    if not target:
+        service = world.service("db")
+        assert "--copy-max-age" in loss_of(world.store, service.spec, service.id, 1, world.now).text
+        world.fence("w1")
+        assert world.where() == ["w2"]
+
+
+def test_round_that_was_given_up_is_not_repeated_before_it_is_due():
+    world = started()
+    world.held.add("copies")
+    world.replicate(1, 3600.0)
+    round = world.volume().copies.round
+    world.apply(give_up_round(world.store, round.ticket, round.target, "too long", world.now))
+    world.pass_time(3599)
+    assert world.volume().copies.round is None
+    world.pass_time(2)
+    assert world.volume().copies.round is not None
+
+
+@pytest.mark.parametrize("trouble", ["restart", "down"])
+def test_scaling_back_returns_to_the_original_data(trouble):
+    world = started()
+    world.scale(2, "db")
+    world.pass_time(10)
+    assert [home.is_extra for home in world.volume().homes] == [False, True]
+    if trouble == "down":
+        world.set_node("w1", state=NodeState.DOWN)
+        world.pass_time(600)
+    else:
+        world.report(next(task.id for task in world.running("db") if task.node_id == "w1"), TaskState.FAILED)
+    world.scale(1, "db")
+    world.pass_time(60)
+    assert set(world.where()) <= {"w1"}
+    world.set_node("w1", state=NodeState.READY)
+    world.pass_time(60)
+    assert world.where() == world.homes() == ["w1"]
+
+
+def test_external_mount_follows_a_known_volume():
+    world = started()
+    world.move("w3")
+    world.create(database("dump", options=(EXTERNAL,)))
+    world.pass_time(10)
+    assert world.where("dump") == ["w3"]
+
+
+def test_external_volumes_that_exist_on_each_node_stay_independent():
+    world = MarkerWorld()
+    for node in ("w1", "w2"):
+        world.put(node, Marker(UNMARKED))
+        world.create(pinned(database(f"on-{node}", options=(EXTERNAL,)), node))
+    world.pass_time(10)
+    assert (world.where("on-w1"), world.where("on-w2"), volume_views(world.store)) == (["w1"], ["w2"], ())
+
+
+@pytest.mark.parametrize("node", ["", "w1"])
+def test_service_after_volume_rm_never_starts_on_a_leftover(node):
+    world = started()
+    leftover = world.marker("w1").generation
+    world.move("w2")
+    world.remove("db")
+    world.pass_time(60)
+    world.apply(remove_volumes(world.store, ["data"])[1])
+    assert volume_views(world.store) == ()
+    world.create(pinned(database(), node) if node else database())
+    world.pass_time(30)
+    assert world.where() == [node or "w2"]
+    assert (world.marker("w1").generation.volume_id != leftover.volume_id) == bool(node), (
+        "pinned elsewhere, it starts empty"
+    )
+
+
+@pytest.mark.parametrize(("role", "where"), [(PRIMARY, ["w3"]), (SUPERSEDED, []), (REPLICA, [])])
+def test_volume_that_only_nodes_know_is_not_started_empty(role, where):
+    world = MarkerWorld()
+    world.put("w3", Marker(role, start_generation("g"), snapshot="s" * (role is REPLICA)))
+    world.run()
+    assert volume_views(world.store) == ()
+    world.create(database())
+    world.pass_time(30)
+    assert world.where() == where and len(volume_views(world.store)) == 1
+
+
+def test_forecast_completes_a_move_with_markers():
+    world = started()
+    world.silent.update(("w1", "w2", "w3"))
+    world.scale(0, "db")
+    world.report(world.tasks("db")[0].id, TaskState.SHUTDOWN)
+    world.apply(move_volume(world.store, "data", "w2", world.now, world.ids))
+    for _ in range(6):
+        world.settle()
+        world.rehearsal.commit(assume_node_reports(world.store, world.now))
+    assert world.homes() == ["w2"] and world.problem() == "" and world.volume().homes[0].promotion is None
+
+
+@given(
+    st.lists(
+        st.tuples(
+            st.sampled_from(["w1", "w2", "w3"]), st.sampled_from([PRIMARY, SUPERSEDED, INCOMING]), st.integers(0, 4)
+        ),
+        max_size=3,
+    )
+)
+def test_reconciling_is_idempotent_and_never_goes_back(markers):
+    world = started()
+    generations = [world.marker("w1").generation]
+    for number in range(3):
+        generations.append(continue_generation(generations[-1], f"g{number}"))
+    generations.append(continue_generation(generations[0], "sibling"))
+    for node, role, index in markers:
+        before = world.volume().homes[0].generation
+        world.put(node, Marker(role, generations[index]))
+        world.send_report(node)
+        after = world.volume().homes[0].generation
+        assert after == before or after.descends_from(before)
+        assert reconcile(world.store, world.volume(), world.now, world.ids) == world.volume()
