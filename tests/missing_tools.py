@@ -55,7 +55,7 @@ TRACED_TOOLS: dict[str, tuple[str, ...]] = {
 """The programs of each tool. They come in one Debian package, so they are missing together."""
 PRIVILEGED_PROGRAMS = ("unshare", "nsenter", "mount", "chroot")
 """A test that tries one of these without root probably takes another path as root."""
-BUDGET_S = 180.0
+BUDGET_S = 140.0
 """The default limit for the recorded duration of all repeated tests. Starting pytest adds a few seconds for each tool."""
 
 _WRAPPER = '#!/bin/bash -p\necho "$PYTEST_CURRENT_TEST" 2>/dev/null >>{record}\nexec -a {program} {path} "$@"\n'

@@ -93,6 +93,7 @@ assert "fd00::3" in run("bridge fdb show dev swarm-mesh")
     "use",
     ["ip addr add 10.127.3.4/8 dev lan", "ip route add 10.127.9.0/24 dev lan", "ip addr add 10.127.0.9/16 dev lan"],
 )
+@pytest.mark.needs("wg")
 def test_a_machine_whose_own_network_has_the_mesh_addresses_is_left_alone(space: Space, use: str) -> None:
     tunnels = "from swarm.ports.packets.wireguard import WireGuard\nsaid = await WireGuard().why_not()\n"
     tell(space, f"await plane.try_out()\nassert not plane.why_not\n{tunnels}assert '10.127' not in said")
