@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from swarm.ports.storage.task_files import TaskFiles
     from swarm.ports.storage.task_store import TaskStore
     from swarm.ports.storage.volume_drivers import VolumeDrivers
+    from swarm.ports.storage.volume_storage import VolumeAccess
     from swarm.runtime.local import LocalRef
     from swarm.runtime.ref import Ref
     from swarm.wire.local import LocalListener
@@ -176,6 +177,10 @@ class NodePorts(Protocol):
 
     def image_mover(self, executor: SharesImages, state: StateDir) -> ImageMover:
         """What moves images between this executor's engine and other nodes."""
+        ...
+
+    def volume_access(self, executor: SharesImages) -> VolumeAccess | None:
+        """Return access to the local volumes of this executor's engine; None if it has none."""
         ...
 
     def volume_drivers(self, state: StateDir) -> VolumeDrivers | None:

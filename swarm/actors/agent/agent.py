@@ -166,6 +166,7 @@ class Agent(EnteredAgent):
             self._clock,
             self._entropy,
             self._volumes,
+            self._config.start_gate,
         )
         if self._volumes is not None:
             self._volumes.in_use = partial(self._tasks.volumes_in_use, self._volumes.given)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from attrs import field, frozen
 
 from swarm.actors.agent.tasks.mounted_volumes import VolumeKeeper
+from swarm.actors.agent.tasks.start_gate import StartGate
 from swarm.actors.networks.messages import NameServer
 from swarm.actors.pollers import Pollers
 from swarm.actors.tunnel.messages import Underlay
@@ -40,6 +41,8 @@ class AgentConfig:
     pollers: Pollers = field(factory=Pollers)
     volumes: Callable[[Callable[[], None]], VolumeKeeper] | None = None
     """Makes what looks after the volumes of drivers, with what it calls when a driver has changed."""
+    start_gate: StartGate | None = None
+    """None on a node that cannot scan local volumes."""
 
     def workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
         """A task of this node as its executor gets it. `files_dir` has the task's secrets and configs."""

@@ -28,13 +28,14 @@ from swarm.actors.engine_api.people.door import DockerDoor
 from swarm.actors.exec.exec import Exec
 from swarm.actors.identity.renewer import Renewer
 from swarm.actors.images.carrier import ACTOR as CARRIER
-from swarm.actors.images.carrier import find_carrier
+from swarm.actors.images.carrier import find_carrier, find_directories
 from swarm.actors.node.facts import End, Facts
 from swarm.actors.node.gateway import Gateway
 from swarm.actors.node.machine import Machine
 from swarm.actors.node.node import NodeActor
 from swarm.actors.tunnel.messages import Underlay
 from swarm.actors.tunnel.tunnel import Tunnel
+from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.web.metrics import Metrics
 from swarm.actors.web.web import Web, node_routes
 from swarm.ca.certificates import issuer_key_hash
@@ -71,6 +72,11 @@ class NodeParts:
     managers: Managers
     executors: Executors
     underlay: Underlay = field(factory=lambda: Underlay(is_complete=False))
+    directories: NodeDirectories | None = field(init=False)
+
+    @directories.default
+    def _find_directories(self) -> NodeDirectories | None:
+        return find_directories(self.node, self.managers, self.executors.usable.values())
 
     @property
     def socket(self) -> str:
@@ -160,6 +166,7 @@ async def _agent(parts: NodeParts) -> Make:
         plane,
         node.pollers,
         None if drivers is None else lambda changed: VolumeKeeper(drivers, parts.managers, changed),
+        start_gate=parts.directories,
     )
     record = node.ports.task_store(node.state)  # shared by every instance of the agent
     files = node.ports.task_files(node.file, node.state)
@@ -167,7 +174,7 @@ async def _agent(parts: NodeParts) -> Make:
 
 
 async def _carrier(parts: NodeParts) -> Make | None:
-    return find_carrier(parts.node, parts.managers, parts.executors.usable.values(), parts.describe)
+    return find_carrier(parts.node, parts.managers, parts.executors.usable.values(), parts.describe, parts.directories)
 
 
 ACTORS = (

@@ -42,6 +42,7 @@ from swarm.ports.storage.state_dir import StateDir, open_state_dir
 from swarm.ports.storage.task_files import DiskTaskFiles, TaskFiles, task_file_roots
 from swarm.ports.storage.task_store import SqliteTaskStore, TaskStore
 from swarm.ports.storage.volume_drivers import MachineDrivers, VolumeDrivers
+from swarm.ports.storage.volume_storage import VolumeAccess
 from swarm.ports.system.checkup import check_machine
 from swarm.ports.system.inside import why_not_found
 from swarm.ports.system.own_usage import Usage, usage_of
@@ -180,6 +181,13 @@ class SystemPorts:
         from swarm.actors.images.transfer.client import TransferProcess  # only nodes with an engine have one
 
         return TransferProcess(executor.engine_socket, state.path("images"))
+
+    def volume_access(self, executor: SharesImages) -> VolumeAccess:
+        """Return access through threads of the daemon, which does not wake the transfer process."""
+        from swarm.actors.images.transfer.engine import LocalEngine  # only nodes with an engine need these
+        from swarm.actors.images.transfer.engine_volumes import EngineVolumes
+
+        return EngineVolumes(LocalEngine(executor.engine_socket))
 
     def volume_drivers(self, state: StateDir) -> VolumeDrivers:
         """Those with a socket in the state directory."""

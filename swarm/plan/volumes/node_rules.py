@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
 from enum import Enum, auto
 from typing import Any
 
 from attrs import asdict, frozen
 
 from swarm.model.ids import Instant
-from swarm.model.volume_markers import DirectoryRole, Generation, Marker
+from swarm.model.volume_markers import Directory, DirectoryRole, Generation, Marker
 
 MARKER_VERSION = 1
 _STORED_ROLES = (DirectoryRole.PRIMARY, DirectoryRole.REPLICA, DirectoryRole.INCOMING, DirectoryRole.SUPERSEDED)
@@ -78,6 +79,21 @@ def parse_set_aside_name(volume: str) -> str:
     """Return NAME for a volume called `NAME.lost-DATE[-N]`, and an empty string for any other."""
     match = _SET_ASIDE_NAME.fullmatch(volume)
     return match[1] if match else ""
+
+
+def format_day(now: Instant) -> str:
+    """Return the DATE of `NAME.lost-DATE`."""
+    return f"{datetime.fromtimestamp(now, UTC):%Y-%m-%d}"
+
+
+def check_start_without_leader(directories: Iterable[Directory]) -> str:
+    """Return why a task must wait although the leader is too old to admit tasks; empty if it may start."""
+    for one in directories:
+        # What an earlier release has left behind is SUPERSEDED too, but only such a leader knows whether to use it.
+        is_marked = one.marker != Marker(DirectoryRole.SUPERSEDED)
+        if one.is_mounted_path and is_marked and one.marker.role in (DirectoryRole.SUPERSEDED, DirectoryRole.INCOMING):
+            return f"volume {one.volume} is {one.marker.role.value} on this node, not the primary; upgrade the managers"
+    return ""
 
 
 class Displacement(Enum):

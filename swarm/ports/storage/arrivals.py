@@ -12,51 +12,27 @@ import errno
 import os
 from pathlib import Path
 
-from swarm.ports.storage import disk
+from swarm.ports.storage import volume_procedures
 from swarm.ports.storage.tree_copy import CopyBroken
-from swarm.ports.storage.tree_files import free_name, remove, resolved
-
-_INCOMING = ".swarm-incoming"
-_REPLACED = ".swarm-replaced"
+from swarm.ports.storage.tree_files import free_name, resolved
+from swarm.ports.storage.volume_disk import open_folder
+from swarm.ports.storage.volume_storage import DATA, INCOMING
 
 
 def begin(data: Path) -> Path:
-    """An empty directory for the data that come. Raises `CopyBroken` if it could not take the volume's place."""
-    tidy(data)
-    real, incoming = _places(data)[:2]
+    """Create an empty directory for the arriving data. Raises `CopyBroken` if it could not take the place of `data`."""
+    volume_procedures.tidy_move(*open_folder(data))
+    real = resolved(data)
     if _is_mount_point(real):
         raise CopyBroken(f"{real} is a mount point, which no move can replace; make {data} a link to a directory in it")
+    incoming = real.with_name(real.name + INCOMING.removeprefix(DATA))
     incoming.mkdir(0o700)
     return incoming
 
 
 def put_in_place(data: Path) -> None:
-    """The data that have come are whole. The old ones stay until `tidy`, since a service waits for this."""
-    real, incoming, replaced = _places(data)
-    remove(replaced)
-    os.replace(real, replaced)
-    os.replace(incoming, real)
-    disk.sync_directory(str(real.parent))
-
-
-def repair(data: Path) -> None:
-    """Bring the old data back if a crash has interrupted `put_in_place`."""
-    real, _, replaced = _places(data)
-    if replaced.is_dir() and not real.exists():
-        os.replace(replaced, real)
-        disk.sync_directory(str(real.parent))
-
-
-def tidy(data: Path) -> None:
-    """Delete what moves have left beside the volume's data."""
-    repair(data)
-    for path in _places(data)[1:]:
-        remove(path)
-
-
-def _places(data: Path) -> tuple[Path, Path, Path]:
-    real = resolved(data)
-    return real, real.parent / (real.name + _INCOMING), real.parent / (real.name + _REPLACED)
+    """Swap the complete data in, unmarked. This is `volume_procedures.put_move_in_place` without its checks."""
+    volume_procedures.swap_in_move(*open_folder(data))
 
 
 def _is_mount_point(folder: Path) -> bool:

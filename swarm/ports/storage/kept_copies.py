@@ -1,67 +1,53 @@
-"""The copies of a volume's data that a node keeps for another one, beside the volume's own directory.
+"""The files of a replication round: the partial replica, where it came from, and the snapshot that the source holds.
 
-An engine keeps the data of volume `pgdata` in `volumes/pgdata/_data`. A copy is `volumes/pgdata/_copy-MOMENT`, and has that name
-only when it is whole. So `docker volume rm` deletes it with the volume, and no container ever sees it.
+An engine keeps the data of volume `pgdata` in `volumes/pgdata/_data`. A replica is `volumes/pgdata/_copy-SNAPSHOT`, and has that
+name only when it is complete. So `docker volume rm` deletes it with the volume, and no container ever sees it.
+`volume_procedures.py` names, rotates and promotes replicas.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import time
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO
 
-from attrs import define, field
+from attrs import define, field, frozen
 
-from swarm.ports.storage import disk
+from swarm.model.ids import NEVER, Instant
+from swarm.model.volume_markers import Generation
+from swarm.ports.storage import disk, volume_procedures
 from swarm.ports.storage.tree_copy import PART_BYTES, CopyBroken, Sender
-from swarm.ports.storage.tree_files import is_empty, link_tree, remove, sync, walk
+from swarm.ports.storage.tree_files import link_tree, remove
+from swarm.ports.storage.volume_disk import open_folder, write_note
+from swarm.ports.storage.volume_storage import DATA, PARTIAL_REPLICA, REPLICA_PREFIX, VolumeStorage
 
-_COPY = "_copy-"
-_PART = "_part"
-_USED = "_used-"
-"""Marks that a copy has become the volume's data."""
-_ASIDE = "_aside"
-_REPLACEABLE = "_replaceable"
-"""Marks data that a move may overwrite. It has the ticket of the only move that may, or is empty."""
 _ORIGIN = "_origin"
 """Has a random name of the volume. It is deleted with the volume, so one that the engine makes anew gets another."""
 _SOURCE = "_source"
 """Has the host that the last copy came from, and the volume's origin there."""
 
 
+class PauseTooLong(CopyBroken):
+    """A round has failed after pausing the containers for long. Repeating it at once would pause them again."""
+
+
+@frozen
+class Round:
+    """What a replication round knows about one volume. The defaults are those of a leader that keeps no generations."""
+
+    generation: Generation | None = None
+    base: str = ""
+    date: str = ""
+    snapshot_at: Instant = NEVER
+    keeps_generations: bool = False
+
+
 def let_replace(data: Path, ticket: str = "") -> None:
-    """Any move may overwrite the volume's data until somebody writes there, or only the one with this ticket."""
-    _remove_beside(data, _USED)
-    _note(data.with_name(_REPLACEABLE), ticket)
-
-
-def is_replaceable(data: Path, ticket: str) -> bool:
-    """Whether the move with this ticket destroys nothing there that exists nowhere else."""
-    mark = data.with_name(_REPLACEABLE)
-    if is_empty(data):
-        return True
-    allowed = mark.read_text() if mark.exists() else None
-    return allowed == ticket or (allowed == "" and not _is_written_since(data, mark.stat().st_mtime_ns))
-
-
-def _is_written_since(data: Path, time_ns: int) -> bool:
-    """A write sets both times. One alone is also set by a new name, or has come from another machine's clock."""
-    with closing(walk(data)) as tree:
-        return any(min(found.info.st_mtime_ns, found.info.st_ctime_ns) > time_ns for found in tree)
-
-
-def _note(path: Path, text: str) -> None:
-    """Write a small file that a loss of power leaves whole."""
-    new = path.with_suffix(".new")
-    new.write_text(text)
-    sync(new)
-    new.replace(path)
-    sync(path.parent)
+    """Apply `volume_procedures.allow_replacement` to the volume with this mounted path."""
+    volume_procedures.allow_replacement(*open_folder(data), ticket)
 
 
 def origin(data: Path, fresh: str) -> str:
@@ -69,7 +55,7 @@ def origin(data: Path, fresh: str) -> str:
     mark = data.with_name(_ORIGIN)
     try:
         if not mark.exists():
-            _note(mark, fresh)
+            write_note(mark, fresh)
     except OSError:
         return ""  # a full disk is no reason to make no copy
     return mark.read_text()
@@ -78,28 +64,18 @@ def origin(data: Path, fresh: str) -> str:
 def is_of_another(data: Path, host: str, origin: str) -> bool:
     """Whether a copy is here, and of a volume that this host had before the one with that origin."""
     mark = data.with_name(_SOURCE)
-    if not mark.exists() or not any(data.parent.glob(f"{_COPY}*")):
+    if not mark.exists() or not any(data.parent.glob(f"{REPLICA_PREFIX}*")):
         return False
     source, _, before = mark.read_text().partition(" ")
     return source == host and before not in ("", origin)
 
 
-def has_copy(data: Path, moment: str) -> bool:
-    """Whether the whole copy of that moment is here."""
-    return data.with_name(_COPY + moment).is_dir()
-
-
-def _remove_beside(data: Path, *beginnings: str, but: Path | None = None) -> None:
-    for path in list(data.parent.iterdir()):
-        if path.name.startswith(beginnings) and path != but:
-            remove(path)
-
-
 def begin(data: Path, base: str) -> tuple[Path, bool]:
-    """A directory for the next copy, and whether it has the content of the copy `base`. Deletes all other copies."""
-    _check(data)
-    part, last = data.with_name(_PART), data.with_name(_COPY + base)
-    _remove_beside(data, _PART, _USED, _COPY, but=last)
+    """Create the directory for the next replica. Return it, and whether it starts with the content of the replica `base`."""
+    if data.name != DATA:
+        raise CopyBroken(f"the engine keeps volumes in an unknown way: {data}")
+    part, last = data.with_name(PARTIAL_REPLICA), data.with_name(REPLICA_PREFIX + base)
+    remove(part)
     is_based = bool(base) and last.is_dir()
     if is_based:
         link_tree(last, part)
@@ -108,59 +84,24 @@ def begin(data: Path, base: str) -> tuple[Path, bool]:
     return part, is_based
 
 
-def finish(data: Path, moment: str, host: str, origin: str) -> None:
-    """The copy that was begun is whole: give it its name, and note where it came from."""
-    # Flush before the rename: the name promises a complete copy, and nothing has synced what `link_tree` created.
-    disk.sync_file_system(str(data.with_name(_PART)))
-    _note(data.with_name(_SOURCE), f"{host} {origin}")
-    os.replace(data.with_name(_PART), data.with_name(_COPY + moment))
-    disk.sync_directory(str(data.parent))
+def finish(
+    data: Path, snapshot: str, host: str, origin: str, round: Round = Round(), storage: VolumeStorage | None = None
+) -> None:
+    """Record where the complete replica came from, then flush it, name it, and rotate the older ones.
 
-
-def use(data: Path, moment: str) -> None:
-    """Have a copy take the place of the volume's data, which are deleted with all other copies. May be repeated.
-
-    Raises `CopyBroken`.
+    Setting older replicas aside takes a `storage` that knows the engine.
     """
-    copy, mark = data.with_name(_COPY + moment), data.with_name(_USED + moment)
-    if copy.is_dir():
-        mark.mkdir(exist_ok=True)
-        _remove_beside(data, _PART, _COPY, but=copy)  # they share files with this one
-        remove(data)
-        os.replace(copy, data)
-        disk.sync_directory(str(data.parent))
-    elif not mark.exists():
-        raise CopyBroken("the copy is not there any more: somebody has deleted it")
-
-
-def is_used(data: Path, moment: str) -> bool:
-    """Whether the copy has become the volume's data."""
-    return data.with_name(_USED + moment).exists() and not data.with_name(_COPY + moment).exists()
-
-
-def set_aside(data: Path, other: Path) -> None:
-    """Exchange the data of a volume with those of another one, which is empty. May be repeated after a loss of power."""
-    _check(data)
-    # The last writes to the volume may exist nowhere else, and the caller reports them as saved.
-    disk.sync_file_system(str(data.parent))
-    aside = data.with_name(_ASIDE)
-    if not aside.exists():
-        os.replace(data, aside)
-    if not data.exists():
-        os.replace(other, data)
-    os.replace(aside, other)
-    disk.sync_directory(str(data.parent))
-    disk.sync_directory(str(other.parent))
-
-
-def has_data(data: Path) -> bool:
-    """Whether a volume has anything in it, also if a loss of power has interrupted `set_aside`."""
-    return data.with_name(_ASIDE).exists() or (data.is_dir() and not is_empty(data))
-
-
-def _check(data: Path) -> None:
-    if data.name != "_data":
-        raise CopyBroken(f"the engine keeps volumes in an unknown way: {data}")
+    write_note(data.with_name(_SOURCE), f"{host} {origin}")
+    volume_procedures.finish_replica(
+        storage or open_folder(data)[0],
+        data.parent.name,
+        snapshot,
+        round.generation,
+        base=round.base,
+        date=round.date,
+        snapshot_at=round.snapshot_at,
+        keeps_generations=round.keeps_generations,
+    )
 
 
 @define
@@ -188,7 +129,7 @@ class Held:
 def hold(senders: Iterable[Sender], folder: Path, limit_s: float) -> list[Held]:
     """What has changed in these directories since their last passes. Nobody may write there until this returns.
 
-    What the file system cannot keep by itself is written to `folder`. Raises `CopyBroken` after `limit_s`.
+    What the file system cannot keep by itself is written to `folder`. Raises `PauseTooLong` after `limit_s`.
     """
     until, found = time.monotonic() + limit_s, list[Held]()
     try:
@@ -200,7 +141,7 @@ def hold(senders: Iterable[Sender], folder: Path, limit_s: float) -> list[Held]:
                 spool.write(part)
                 if time.monotonic() > until:
                     what = f"so much changes that a copy would stop the containers for more than {limit_s:g} s"
-                    raise CopyBroken(f"{what}; XFS or btrfs helps")
+                    raise PauseTooLong(f"{what}; XFS or btrfs helps")
             spool.seek(0)
     except BaseException:
         forget(found)
@@ -223,5 +164,8 @@ def note_paused(record: Path, containers: Sequence[str]) -> None:
 
 
 def paused(record: Path) -> list[str]:
-    """What was noted last."""
-    return [str(one) for one in json.loads(record.read_bytes())] if record.exists() else []
+    """Return the containers that were noted last."""
+    try:
+        return [str(one) for one in json.loads(record.read_bytes())]
+    except (FileNotFoundError, ValueError):
+        return []  # only a power loss tears the record, and that has ended the containers too

@@ -23,7 +23,7 @@ from swarm.ports.storage import disk
 from swarm.ports.storage.tree_copy import Sender
 from swarm.ports.storage.tree_files import remove, resolved, sync, walk
 from swarm.ports.storage.tree_receiver import Receiver
-from swarm.ports.storage.volume_storage import DATA, INCOMING, REPLACED, EngineVolume, Measurement, Note
+from swarm.ports.storage.volume_storage import DATA, INCOMING, REPLACED, EngineVolume, Measurement, Note, VolumeError
 
 _RESERVE = "_reserve"
 RESERVE_BYTES = 64 << 10
@@ -90,13 +90,11 @@ class FolderEngine:
 
 def open_folder(data: Path) -> tuple[DiskVolumeStorage, str]:
     """Return a storage that needs no engine, and the name under which it has the volume with this mounted path."""
-    storage = DiskVolumeStorage(FolderEngine(data.parent.parent))
-    storage.find_volume(data.parent.name)
-    return storage, data.parent.name
+    return DiskVolumeStorage(FolderEngine(data.parent.parent)), data.parent.name
 
 
 class DiskVolumeStorage:
-    """See `VolumeStorage`. The file primitives work on volumes that this instance has listed, found or created."""
+    """See `VolumeStorage`."""
 
     def __init__(self, engine: VolumeEngine) -> None:
         self._engine = engine
@@ -113,8 +111,8 @@ class DiskVolumeStorage:
         created = self._register(self._engine.create_volume(volume, labels))
         if not created.is_opaque:
             # The engine does not sync the folder's name, and data that is moved there must not vanish with it.
-            sync(self._folders[volume])
-            disk.sync_name(str(self._folders[volume]))
+            sync(self._find_folder(volume))
+            disk.sync_name(str(self._find_folder(volume)))
         return created
 
     def _register(self, listed: ListedVolume) -> EngineVolume:
@@ -132,19 +130,26 @@ class DiskVolumeStorage:
 
     @contextmanager
     def lock(self, volume: str) -> Iterator[None]:
-        with disk.opened(str(self._folders[volume]), os.O_RDONLY | os.O_DIRECTORY) as folder:
+        with disk.opened(str(self._find_folder(volume)), os.O_RDONLY | os.O_DIRECTORY) as folder:
             fcntl.flock(folder, fcntl.LOCK_EX)
             yield
 
+    def _find_folder(self, volume: str) -> Path:
+        if volume not in self._folders:
+            self.find_volume(volume)
+        if volume not in self._folders:
+            raise VolumeError(f"volume {volume} is not on this node, or this daemon cannot change its files")
+        return self._folders[volume]
+
     def _path(self, volume: str, name: str) -> Path:
         if name in (INCOMING, REPLACED):
-            real = resolved(self._folders[volume] / DATA)
+            real = resolved(self._find_folder(volume) / DATA)
             return real.with_name(real.name + name.removeprefix(DATA))
-        return self._folders[volume] / name
+        return self._find_folder(volume) / name
 
     def list_names(self, volume: str) -> set[str]:
         linked = {DATA, INCOMING, REPLACED}
-        names = set(os.listdir(self._folders[volume])) - linked
+        names = set(os.listdir(self._find_folder(volume))) - linked
         return names | {name for name in linked if self._path(volume, name).is_dir()}
 
     def read_note(self, volume: str, name: str) -> Note | None:
@@ -171,7 +176,7 @@ class DiskVolumeStorage:
     def delete_note(self, volume: str, name: str) -> None:
         with suppress(FileNotFoundError):
             self._path(volume, name).unlink()
-            sync(self._folders[volume])
+            sync(self._find_folder(volume))
 
     def create_directory(self, volume: str, name: str) -> None:
         path = self._path(volume, name)
@@ -203,7 +208,7 @@ class DiskVolumeStorage:
                 remove(path)
 
     def flush(self, volume: str) -> None:
-        folder = self._folders[volume]
+        folder = self._find_folder(volume)
         disk.sync_file_system(str(folder))
         if (folder / DATA).is_symlink() and (folder / DATA).is_dir():
             disk.sync_file_system(str(folder / DATA))

@@ -59,15 +59,20 @@ def marker_name(directory: str) -> str:
 
 @define
 class ScanCache:
-    """The results of walking directories, by volume and directory. Each is valid for as long as its stamp is unchanged."""
+    """The results of walking directories, by volume and directory. Each is valid for as long as its stamp is unchanged.
+
+    Scans in several threads may share it.
+    """
 
     measurements: dict[tuple[str, str], tuple[object, Measurement]] = field(factory=dict)
     writes: dict[str, tuple[int, bool]] = field(factory=dict)
     """By volume: the time of its `_replaceable` note, and whether `_data` was written to after it."""
 
-    def forget_unchanged(self) -> None:
+    def forget_unchanged(self, volumes: Collection[str] | None = None) -> None:
         """Have the next scan look again for writes to data that an earlier release has left behind."""
-        self.writes = {volume: entry for volume, entry in self.writes.items() if entry[1]}
+        for volume, (_, is_written) in list(self.writes.items()):
+            if not is_written and (volumes is None or volume in volumes):
+                self.writes.pop(volume, None)
 
 
 def scan(
@@ -75,11 +80,13 @@ def scan(
     cache: ScanCache | None = None,
     volumes: Collection[str] | None = None,
     measured: Collection[str] = (),
+    *,
+    is_quick: bool = False,
 ) -> tuple[Directory, ...]:
     """Return the directories of `volumes`, or of all named volumes, in a stable order. Changes nothing.
 
-    Without a cache, nothing is measured. With one, each directory is measured once per marker, except for a mounted path that is
-    PRIMARY or UNMARKED. All directories of the volumes in `measured` are measured anew.
+    The directories of the volumes in `measured` are measured. With a cache, so are all others but PRIMARY and UNMARKED ones, and
+    each only once per marker. `is_quick` leaves out the measurements that the cache does not have.
     """
     found: list[Directory] = []
     listed = sorted(storage.list_volumes(), key=lambda one: one.name)
@@ -91,16 +98,21 @@ def scan(
         if one.is_opaque:
             found.append(Directory(one.name, Marker(DirectoryRole.OPAQUE)))
             continue
+        folder = _Folder(storage, one.name)
         try:
             with storage.lock(one.name):
-                found += _Folder(storage, one.name).scan(cache, measured)
+                directories = folder.scan(cache)
+            # Not under the lock: walking a large tree would hold up moves and task starts.
+            found += [
+                folder.measure(it, cache, is_requested=it.volume in measured, is_quick=is_quick) for it in directories
+            ]
         except FileNotFoundError:
             if storage.find_volume(one.name) is not None:
                 raise
     if cache is not None and volumes is None:
         present = {(one.set_aside_as or one.volume, _directory_name(one)) for one in found}
-        cache.measurements = {key: entry for key, entry in cache.measurements.items() if key in present}
-        cache.writes = {volume: entry for volume, entry in cache.writes.items() if (volume, DATA) in present}
+        cache.measurements = {key: entry for key, entry in list(cache.measurements.items()) if key in present}
+        cache.writes = {volume: entry for volume, entry in list(cache.writes.items()) if (volume, DATA) in present}
     return tuple(one for one in found if volumes is None or one.volume in volumes)
 
 
@@ -437,13 +449,13 @@ class _Folder:
         names.sort(key=lambda name: self._storage.read_rename_time_ns(self.volume, name))
         return sorted(map(self.read_replica, names), key=lambda one: one.sequence)
 
-    def scan(self, cache: ScanCache | None, measured: Collection[str]) -> list[Directory]:
+    def scan(self, cache: ScanCache | None) -> list[Directory]:
         """Return the mounted path, if it exists, and the replicas."""
         found = [self._scan_data(cache)] if self.has(DATA) else []
         for replica in self.list_replicas():
             is_empty = self._storage.is_empty(self.volume, REPLICA_PREFIX + replica.marker.snapshot)
             found.append(Directory(self.volume, replica.marker, is_empty=is_empty))
-        return [self._measure(one, cache, is_requested=one.volume in measured) for one in found]
+        return found
 
     def _scan_data(self, cache: ScanCache | None) -> Directory:
         stored, is_empty = self.read_marker(DATA), self._storage.is_empty(self.volume, DATA)
@@ -468,20 +480,31 @@ class _Folder:
         if note is None or note.text not in ("", ticket):
             return False
         writes = {} if cache is None else cache.writes
-        if self.volume not in writes or writes[self.volume][0] != note.written_at_ns:
+        entry = writes.get(self.volume)
+        if entry is None or entry[0] != note.written_at_ns:
             is_written = self._storage.is_written_since(self.volume, DATA, note.written_at_ns)
-            writes[self.volume] = note.written_at_ns, is_written
-        return not writes[self.volume][1]
+            entry = writes[self.volume] = note.written_at_ns, is_written
+        return not entry[1]
 
-    def _measure(self, directory: Directory, cache: ScanCache | None, *, is_requested: bool) -> Directory:
+    def measure(
+        self, directory: Directory, cache: ScanCache | None, *, is_requested: bool, is_quick: bool
+    ) -> Directory:
+        """Return a directory with its size and last write, where `scan` wants them."""
+        name, known = _directory_name(directory), {} if cache is None else cache.measurements
         is_live = directory.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.UNMARKED)
         if not is_requested and (cache is None or is_live):
+            known.pop((self.volume, name), None)  # the next request must measure again
             return directory
-        name, known = _directory_name(directory), {} if cache is None or is_live else cache.measurements
-        key, stamp = (self.volume, name), (directory, self._storage.read_note(self.volume, marker_name(name)))
-        if is_requested or key not in known or known[key][0] != stamp:
-            known[key] = stamp, self._storage.measure(self.volume, name)
-        return evolve(directory, size_bytes=known[key][1].size_bytes, written_at=known[key][1].written_at)
+        stamp = directory, self._storage.read_note(self.volume, marker_name(name))
+        entry = known.get((self.volume, name))
+        if entry is None or entry[0] != stamp:
+            if is_quick:
+                return directory
+            try:
+                entry = known[self.volume, name] = stamp, self._storage.measure(self.volume, name)
+            except FileNotFoundError:
+                return directory  # it was moved or deleted just now
+        return evolve(directory, size_bytes=entry[1].size_bytes, written_at=entry[1].written_at)
 
     def _is_written_after_marker(self) -> bool:
         note = self._storage.read_note(self.volume, marker_name(DATA))

@@ -160,5 +160,5 @@ class VolumeAccess(Protocol):
     """Lets the daemon's event loop run procedures."""
 
     async def run(self, procedure: Callable[[VolumeStorage], T]) -> T:
-        """Return the result of a procedure. Once it has begun, cancellation waits for its end."""
+        """Return the result of a procedure. Cancellation may end it between two primitives, but never leaves it running."""
         ...

@@ -22,6 +22,7 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.storage.paths import NODE_FILE
 from swarm.ports.storage.task_store import StoredTask
 from swarm.ports.storage.volume_drivers import VolumeDrivers
+from swarm.ports.storage.volume_storage import VolumeAccess
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 from swarm.testing.doubles.memory_log import MemoryLogStore
 from swarm.testing.doubles.task_store import MemoryTaskStore
@@ -112,6 +113,8 @@ class SimMachine:
 
     drivers: Callable[[Any], VolumeDrivers] | None = None
     """The drivers of volumes, for one life of the daemon."""
+    volumes: Callable[[Any], VolumeAccess] | None = None
+    """The engine's local volumes, for one life of the daemon. Without them, the node starts tasks unchecked."""
 
     @property
     def address(self) -> str:

@@ -32,6 +32,7 @@ from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.storage.task_files import TaskFiles
 from swarm.ports.storage.task_store import TaskStore
 from swarm.ports.storage.volume_drivers import VolumeDrivers
+from swarm.ports.storage.volume_storage import VolumeAccess
 from swarm.ports.system.own_usage import Usage
 from swarm.ports.system.standstill import BEGINS_S
 from swarm.testing.sim.deterministic import PROCESS, continue_process, stop_process
@@ -150,6 +151,10 @@ class SimPorts:
         """That of a simulated engine (`testing/sim/images.py`)."""
         assert isinstance(executor, SimSharingExecutor), "no other one shares images"
         return executor.mover
+
+    def volume_access(self, executor: SharesImages) -> VolumeAccess | None:
+        """Return the volumes that a story has given to the machine."""
+        return None if self.machine.volumes is None else self.machine.volumes(self.life)
 
     def volume_drivers(self, state: StateDir) -> VolumeDrivers | None:
         """Those that a story has given to the machine."""

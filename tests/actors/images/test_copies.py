@@ -21,30 +21,20 @@ from swarm.actors.images.transfer.peers import Dial
 from swarm.actors.images.transfer.volume_data import carried_out
 from swarm.http.server import Server
 from swarm.ports.storage.kept_copies import note_paused
+from tests.actors.images.folder_engine import FolderEngine
 
 BLOCK = 16 << 10
 
 
-class Engine:
-    """One that has volumes in a directory, and containers that write while they are not paused."""
+class Engine(FolderEngine):
+    """Also has containers that write while they are not paused."""
 
     def __init__(self, root: Path) -> None:
-        self.root = root
+        super().__init__(root)
         self.users = ["db.1.x"]
         self.paused: list[str] = []
         self.pauses = 0
         self.is_away = False
-
-    async def volume_place(self, name: str) -> str:
-        if not (self.root / name).is_dir():
-            (self.root / name / "_data").mkdir(parents=True)
-        return str(self.root / name / "_data")
-
-    async def find_volume(self, name: str) -> str:
-        return str(self.root / name / "_data") if (self.root / name).is_dir() else ""
-
-    async def volume_users(self, name: str) -> list[str]:
-        return self.users
 
     async def pause(self, container: str) -> None:
         if container in self.paused:
@@ -111,7 +101,7 @@ async def pair(folder: Path) -> AsyncGenerator[Pair, None]:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_copy_stands_beside_the_last_one_until_the_next_begins(tmp_path: Path) -> None:
+async def test_previous_replica_is_kept_and_older_ones_are_deleted(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         large = os.urandom(50 * BLOCK)
         them.write("data/_data/large", large)
@@ -226,7 +216,7 @@ async def test_only_the_holder_of_the_ticket_gets_a_copy(tmp_path: Path) -> None
         order = {"volumes": ["data"], "ticket": "guessed", "base": "", "source": "w1:1"}
         assert await carried_out(them.taker.take, order) == {
             "error": "no copy of these volumes is made now",
-            "kind": "later",
+            "kind": "early",
         }
 
 

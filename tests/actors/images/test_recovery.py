@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Any, cast
 
@@ -29,7 +30,7 @@ class Node:
         (self.folder / Path(path).parts[0] / "_data").mkdir(exist_ok=True)
 
     def files(self) -> dict[str, str]:
-        found = [path for path in self.folder.rglob("*") if path.is_file() and path.name != "_replaceable"]
+        found = [path for path in self.folder.rglob("*") if path.is_file() and not path.name.startswith("_")]
         return {str(path.relative_to(self.folder)): path.read_text() for path in found}
 
     async def use(self, *volumes: str) -> dict[str, Any]:
@@ -57,13 +58,14 @@ async def test_a_copy_becomes_the_volume_and_what_was_there_is_kept(node: Node) 
             "log/_data/wal": "copied, too",
             "data.lost-2026-12-24/_data/table": "of an earlier time",
         }
-    assert all(kept_copies.is_replaceable(node.folder / name / "_data", "any") for name in ("data", "log"))
+    assert all((node.folder / name / "_replaceable").read_text() == "" for name in ("data", "log"))
 
 
 async def test_other_copies_share_no_files_with_the_volume_afterwards(node: Node) -> None:
     """One that was begun when the node was lost, and the one before."""
     for name in ("_part", "_copy-before"):
         link_tree(node.folder / "data/_copy-m", node.folder / "data" / name)
+    os.utime(node.folder / "data/_copy-m")  # it got its name last
     assert await node.use("data") == {}
     assert node.files() == {"data/_data/table": "copied"}
 
@@ -83,7 +85,7 @@ async def test_a_copy_that_somebody_deleted_is_missed(node: Node) -> None:
     assert found["kind"] == "gone" and "the copy of volume log is not there any more" in found["error"]
     assert node.files() == before and not (node.folder / "log").exists(), "all of them are put in place, or none"
     node.engine.users = ["dump"]
-    assert await node.use("data") == {"error": "dump still writes to volume data", "kind": "used"}
+    assert await node.use("data") == {"error": "volume data is still used by dump", "kind": "used"}
 
 
 async def test_newer_data_of_a_node_that_came_back_get_a_free_name(node: Node) -> None:
@@ -102,7 +104,7 @@ async def test_a_loss_of_power_while_data_are_set_aside_loses_nothing(
     steps: int, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.write("data/_data/table", "newer")
-    original, left = kept_copies.os.replace, steps
+    original, left = os.replace, steps
 
     def replace(source: Path, target: Path) -> None:
         nonlocal left
@@ -111,7 +113,7 @@ async def test_a_loss_of_power_while_data_are_set_aside_loses_nothing(
         left -= 1
         original(source, target)
 
-    monkeypatch.setattr(kept_copies.os, "replace", replace)
+    monkeypatch.setattr(os, "replace", replace)
     assert "error" in await node.set_aside()
     monkeypatch.undo()
     assert (await node.set_aside())["name"].startswith("data.lost-2026-12-24")

@@ -21,25 +21,7 @@ from swarm.http.server import Server
 from swarm.ports.storage import kept_copies
 from swarm.ports.storage.tree_copy import Sender
 from swarm.ports.storage.tree_receiver import Receiver
-
-
-class Engine:
-    """One that has volumes in a directory."""
-
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        self.users: list[str] = []
-
-    async def volume_place(self, name: str) -> str:
-        if not (self.root / name).is_dir():
-            (self.root / name / "_data").mkdir(parents=True)
-        return str(self.root / name / "_data")
-
-    async def find_volume(self, name: str) -> str:
-        return str(self.root / name / "_data") if (self.root / name).is_dir() else ""
-
-    async def volume_users(self, name: str) -> list[str]:
-        return self.users
+from tests.actors.images.folder_engine import FolderEngine as Engine
 
 
 class Pair:
@@ -86,7 +68,7 @@ async def test_the_last_pass_waits_until_nobody_writes(tmp_path: Path) -> None:
         assert await them.take() == {}
         (tmp_path / "here/data/_data/table").write_bytes(b"later")
         them.here.users = ["db.1.x"]
-        assert await them.take("last") == {"error": "db.1.x still writes to volume data", "kind": "used"}
+        assert await them.take("last") == {"error": "volume data is still used by db.1.x", "kind": "used"}
         them.here.users = []
         assert await them.take("last") == {}
         assert (tmp_path / "there/data/_data/table").read_bytes() == b"later"
@@ -95,7 +77,7 @@ async def test_the_last_pass_waits_until_nobody_writes(tmp_path: Path) -> None:
 async def test_only_the_holder_of_the_ticket_gets_a_volume(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         found = await them.take(ticket="guessed")
-        assert found == {"error": "volume data does not move from here", "kind": "later"}
+        assert found == {"error": "volume data does not move from here", "kind": "early"}
         await them.give("next")
         assert "error" in await them.take() and await them.take(ticket="next") == {}
 

@@ -19,8 +19,8 @@ from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeContext
 from swarm.actors.images.carrier import Carrier
 from swarm.actors.images.node_images import NodeImages
-from swarm.actors.images.node_volumes import NodeVolumes
 from swarm.actors.node import every_node
+from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.executors.base import Running
 from swarm.model.objects import Home
 from swarm.model.specs import ContainerSpec, Mount, NodeDescription, Replicated, RestartPolicy, ServiceSpec, TaskSpec

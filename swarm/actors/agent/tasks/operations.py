@@ -17,6 +17,7 @@ from swarm.actors.agent.tasks.leftovers import StrayKeeper
 from swarm.actors.agent.tasks.logs import Readers
 from swarm.actors.agent.tasks.mounted_volumes import VolumeKeeper
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
+from swarm.actors.agent.tasks.start_gate import StartGate
 from swarm.executors.base import (
     Controller,
     Executor,
@@ -64,6 +65,7 @@ class TaskPorts:
     entropy: Entropy
     volumes: VolumeKeeper | None = None
     """None where no drivers of volumes can be."""
+    start_gate: StartGate | None = None
 
 
 class TaskOperations:
@@ -156,15 +158,21 @@ class TaskOperations:
             self._connected = workload
         return controller
 
+    async def _pass_gate(self, *, is_starting: bool) -> None:
+        if self._ports.start_gate is not None:
+            await self._ports.start_gate.admit(self._workload, is_starting=is_starting)
+
     async def _perform(self, controller: Controller, operation: TaskOperation, said: str) -> Outcome:
         match operation:
             case TaskOperation.PREPARE:
                 await self._ports.strays.first_check()
                 controller = await self._provided(controller, said)
+                await self._pass_gate(is_starting=False)
                 await controller.prepare()
                 return None
             case TaskOperation.START:
                 controller = await self._provided(controller, said)
+                await self._pass_gate(is_starting=True)
                 return await controller.start()
             case TaskOperation.WAIT:
                 return await controller.wait()

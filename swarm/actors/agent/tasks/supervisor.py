@@ -18,6 +18,7 @@ from attrs import define, frozen
 
 from swarm.actors.agent.reporter import StatusChanged
 from swarm.actors.agent.tasks.operations import MAY_RUN, Outcome, TaskOperations, TaskPorts, status_after
+from swarm.actors.agent.tasks.start_gate import NotAdmitted
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.model.ids import TaskId
 from swarm.model.labels import stop_delay_s
@@ -34,6 +35,8 @@ RETRY_S = 0.5
 """First pause after a temporary error. It doubles up to `RETRY_S_MAX`; the actual pause is drawn between half and all
 of it."""
 RETRY_S_MAX = 30.0
+GATE_RETRY_S_MAX = 3.0
+"""Nothing tells a task that waits for a volume when the wait is over."""
 STOP_RETRY_S_MAX = 5.0
 """The same for stops and removals. Until they succeed, a task that was replaced while its runtime was silent runs
 beside its replacement."""
@@ -110,6 +113,7 @@ class TaskActor(Actor):
         self._is_held = is_held
         self._run: _Run | None = None
         self._retries = 0
+        self._is_waiting_for_volume = False
         self._hopeless = ""
         """Why the task cannot be driven; empty when it has a working controller."""
         self._one_at_a_time = trio.Lock()
@@ -158,9 +162,11 @@ class TaskActor(Actor):
         if self._run is not run:
             return  # cancelled: the outcome of the newer operation counts
         self._run = None
+        self._is_waiting_for_volume = isinstance(outcome, NotAdmitted)
         if isinstance(outcome, TemporaryError):
             self._retries += 1
-            await self._ports.agent.tell(RuntimeFailed())
+            if not self._is_waiting_for_volume:
+                await self._ports.agent.tell(RuntimeFailed())
             if run.step is not None:
                 self.status = delayed(self.status, str(outcome), self._ports.clock.now())
         else:
@@ -224,6 +230,8 @@ class TaskActor(Actor):
             self._retries = 0
         run = self._run = _Run(step)
         most = STOP_RETRY_S_MAX if step is None or step.operation is TaskOperation.SHUTDOWN else RETRY_S_MAX
+        if self._is_waiting_for_volume:
+            most = GATE_RETRY_S_MAX
         pause = growing_pause_s(RETRY_S, most, self._retries) if self._retries else 0.0
         name = "remove" if step is None else step.operation.value
         pause_s = self._ports.entropy.uniform(pause / 2, pause)

@@ -1,6 +1,7 @@
 """Makes copies of volumes on another node, each of one moment: `GET /copies/TICKET?volume=NAME&have=N` over mutual TLS.
 
-    ?origins=1             by volume, what tells it from another one of its name; refused if one is missing
+    ?origins=1             by volume, what tells it from another one of its name; refused if one is missing, or is not
+                           the primary of the order's generation
     ?volume=NAME&have=N    a pass, as `ports/storage/tree_copy.py` writes it, while programs write; `room` as in `volume_data.py`
     ?hold=1                pauses the containers, keeps what has changed in all of the volumes, and lets the containers go on
     ?volume=NAME&held=1    what was kept
@@ -13,21 +14,27 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from swarm.actors.images.transfer.client import PAUSED
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine, message_of
+from swarm.actors.images.transfer.engine_volumes import EngineVolumes
 from swarm.actors.images.transfer.peers import Dial
 from swarm.actors.images.transfer.volume_data import (
     REFUSED,
+    DiskFull,
+    NotOrdered,
     asked,
+    confirm_generation,
     no_room,
     place_of,
     receive,
@@ -37,13 +44,18 @@ from swarm.actors.images.transfer.volume_data import (
 )
 from swarm.http.client import read
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
+from swarm.model.volume_markers import Generation
+from swarm.plan.volumes.node_rules import decode_generation, format_day
 from swarm.ports import threads
+from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk, kept_copies
-from swarm.ports.storage.kept_copies import Held
+from swarm.ports.storage import volume_procedures as procedures
+from swarm.ports.storage.kept_copies import Held, PauseTooLong, Round
 from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Sender
 from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.tree_room import room_of
+from swarm.ports.storage.volume_storage import VolumeStorage
 from swarm.runtime.scope import to_the_end
 from swarm.wire.addresses import split_address
 
@@ -54,6 +66,15 @@ CHECK_S = 5.0
 """Between two checks whether a pause has still to end."""
 PAUSE_S_MAX = 10.0
 """A copy that would stop the containers for longer is given up."""
+LONG_PAUSE_S = 2.0
+"""A round that fails after such a pause is given up too."""
+LATE_PAUSE_S = 60.0
+"""For how long a pause call that got no answer may still take effect."""
+GIVEN_UP_STATUS = 422
+NOT_ORDERED = "no copy of these volumes is made now"
+"""The refusal of an unknown ticket. Targets recognize it by its text, which earlier releases send too."""
+_NOT_PAUSED = ("not paused", "not running", "no such container")
+"""Parts of the engine's refusals to unpause a container that does not need it."""
 SHORT_S = 1.0
 """Passes are repeated until one takes no longer, so that little is left for the pause."""
 PASSES_MAX = 4
@@ -66,6 +87,7 @@ class Given:
     """What another node may get: volumes that are used together."""
 
     senders: dict[str, Sender]
+    generations: dict[str, Generation | None]
     held: dict[str, Held] = field(factory=dict)
 
 
@@ -74,6 +96,7 @@ class MomentCopies:
 
     def __init__(self, engine: LocalEngine, dial: Dial, folder: Path) -> None:
         self._engine = engine
+        self._volumes = EngineVolumes(engine)
         self._dial = dial
         self._folder = folder
         self._record = folder / PAUSED
@@ -89,6 +112,8 @@ class MomentCopies:
         """By the first volume: the last ticket whose copy is whole, when the data were so, and the pause."""
         self._busy = trio.CapacityLimiter(2)
         self._pausing = trio.Lock()
+        self._unanswered: dict[str, float] = {}
+        """By container: until when a pause call that got no answer may still take effect."""
 
     @property
     def has_work(self) -> bool:
@@ -113,7 +138,9 @@ class MomentCopies:
                 known = self._senders.get((order["target"], name))
                 senders[name] = known if known is not None and known.root == place else Sender(place)
                 self._senders[order["target"], name] = senders[name]
-            self._given[ticket] = Given(senders)
+            self._given[ticket] = Given(senders, {})
+        ordered = _map_generations(order)
+        self._given[ticket].generations = {name: decode_generation(ordered.get(name)) for name in names}
         return {}
 
     async def answer(self, request: HttpRequest) -> Answer:
@@ -121,16 +148,18 @@ class MomentCopies:
         ticket = request.path.removeprefix(PREFIX)
         given = self._given.get(ticket)
         if given is None:
-            return Refusal(403, dict(self._obstacles.values()).get(ticket, "no copy of these volumes is made now"))
+            return Refusal(403, dict(self._obstacles.values()).get(ticket, NOT_ORDERED))
         if request.value("hold") or request.value("origins"):
             try:
                 paused_s = await self._hold(given) if request.value("hold") else 0.0
                 # After the pause, since a volume without containers may be deleted while it is read.
-                return json_response({"paused_s": paused_s, "origins": await self._origins(given)})
+                origins = await self._origins(given)
+                tokens = {name: one.token for name, one in given.generations.items() if one is not None}
+                return json_response({"paused_s": paused_s, "origins": origins, "tokens": tokens})
             except (CopyBroken, EngineError, OSError) as error:
                 kept_copies.forget(given.held.values())
                 given.held = {}
-                return Refusal(409, str(error))
+                return Refusal(GIVEN_UP_STATUS if isinstance(error, PauseTooLong) else 409, str(error))
         name = request.value("volume")
         if name not in given.senders:
             return Refusal(404, f"volume {name} is not copied")
@@ -145,65 +174,99 @@ class MomentCopies:
         return await source_of(self._engine, name, f"{advice}; or, {FROM_COPY}")
 
     async def _origins(self, given: Given) -> dict[str, str]:
-        fresh = SystemEntropy().bytes(ORIGIN_BYTES).hex()
-        return {
-            name: await threads.run_sync(kept_copies.origin, await self._source(name), fresh) for name in given.senders
-        }
+        """Verify that each volume is the primary that the order names, and return their origins."""
+        fresh, origins = SystemEntropy().bytes(ORIGIN_BYTES).hex(), dict[str, str]()
+        for name, generation in given.generations.items():
+            place = await self._source(name)
+            await self._volumes.run(partial(procedures.check_source, volume=name, generation=generation))
+            origins[name] = await threads.run_sync(kept_copies.origin, place, fresh)
+        return origins
 
     async def _parts(self, parts: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
         while (part := await threads.run_sync(next, parts, b"", limiter=self._busy)) != b"":
             yield part
 
     async def _hold(self, given: Given) -> float:
-        """Keep what has changed at one moment, and return the seconds for which containers were paused."""
+        """Take a snapshot of what has changed, and return the seconds for which containers were paused."""
         async with self._pausing:
-            users = await self._users(given)
-            began, paused, gone_on = trio.current_time(), list[str](), list[str]()
-
-            async def go_on() -> None:
-                gone_on.extend(await self._go_on(paused))
-
+            await self._unpause_recorded()
+            users, began = await self._users(given), trio.current_time()
             try:
-                for user in users:
-                    kept_copies.note_paused(self._record, [*paused, user])
-                    await self._engine.pause(user)
-                    paused.append(user)
-                keep = partial(kept_copies.hold, given.senders.values(), self._folder, PAUSE_S_MAX)
-                held = await threads.run_sync(keep)
-            finally:
-                await to_the_end(go_on)
-            paused_s = trio.current_time() - began
-            if gone_on != users or await self._users(given) != users:
-                kept_copies.forget(held)
-                raise CopyBroken("a container started or stopped while the copy was made")
+                held, paused_s = await self._hold_while_paused(given, users)
+            except (CopyBroken, EngineError, OSError) as error:
+                if users and trio.current_time() - began >= LONG_PAUSE_S:
+                    raise PauseTooLong(str(error)) from None
+                raise
         kept_copies.forget(given.held.values())
         given.held = dict(zip(given.senders, held, strict=True))
         return round(paused_s, 3) if users else 0.0
+
+    async def _hold_while_paused(self, given: Given, users: list[str]) -> tuple[list[Held], float]:
+        began, unpaused = trio.current_time(), list[str]()
+
+        async def unpause() -> None:
+            unpaused.extend(await self._unpause_recorded())
+
+        try:
+            for user in users:
+                await self._pause(user)
+            held = await threads.run_sync(kept_copies.hold, given.senders.values(), self._folder, PAUSE_S_MAX)
+        finally:
+            await to_the_end(unpause)
+        paused_s = trio.current_time() - began
+        if not {*users} <= {*unpaused} or await self._users(given) != users:
+            kept_copies.forget(held)
+            raise CopyBroken("a container started or stopped while the copy was made")
+        return held, paused_s
+
+    async def _pause(self, container: str) -> None:
+        """Pause a container. It is in the record from before the call until it is known not to be paused by this node."""
+        recorded = kept_copies.paused(self._record)
+        kept_copies.note_paused(self._record, [*dict.fromkeys((*recorded, container))])
+        self._unanswered[container] = trio.current_time() + LATE_PAUSE_S
+
+        async def call() -> None:
+            await self._engine.pause(container)
+            del self._unanswered[container]
+
+        try:
+            # If a daemon that stops abandoned the call, the unpause could overtake it.
+            await to_the_end(call)
+        except EngineError as error:
+            if "already paused" in str(error) and container not in recorded:
+                del self._unanswered[container]
+                kept_copies.note_paused(self._record, recorded)  # somebody else's pause is not ours to end
+            raise
+        if container in self._unanswered:
+            raise NoEngine(f"the engine did not pause container {container} in time")
 
     async def _users(self, given: Given) -> list[str]:
         """The running containers with one of the volumes."""
         return sorted({user for name in given.senders for user in await self._engine.volume_users(name)})
 
-    async def _go_on(self, users: Sequence[str]) -> list[str]:
-        """End the pause of containers. Returns those that were still paused."""
-        gone_on, left = list[str](), list[str]()
-        for user in users:
+    async def _unpause_recorded(self) -> list[str]:
+        """Unpause the containers in the record, and return those that were paused. Any that may still be stay in it."""
+        unpaused, remaining = list[str](), list[str]()
+        for container in kept_copies.paused(self._record):
             try:
-                await self._engine.go_on(user)
-                gone_on.append(user)
+                await self._engine.go_on(container)
+                unpaused.append(container)
             except EngineError as error:
-                log.warning("container %s: %s", user, error)
-                if isinstance(error, NoEngine):
-                    left.append(user)
-        kept_copies.note_paused(self._record, left)
-        return gone_on
+                if isinstance(error, NoEngine) or not any(text in str(error).lower() for text in _NOT_PAUSED):
+                    log.warning("cannot unpause container %s: %s", container, error)
+                    remaining.append(container)
+                elif trio.current_time() < self._unanswered.get(container, -math.inf):
+                    remaining.append(container)
+        self._unanswered = {name: until for name, until in self._unanswered.items() if name in remaining}
+        with suppress(OSError):  # on a full disk the longer record stays, which is harmless
+            kept_copies.note_paused(self._record, remaining)
+        return unpaused
 
     async def run(self) -> None:
-        """Let containers go on that a killed process has paused, or for which the engine did not answer."""
+        """Unpause containers that a killed process has paused, or for which the engine did not answer."""
         while True:
             async with self._pausing:
-                if left := kept_copies.paused(self._record):
-                    await self._go_on(left)
+                await self._unpause_recorded()
             await trio.sleep(CHECK_S)
 
     # --- taking ----------------------------------------------------------------------------------------------------
@@ -214,35 +277,53 @@ class MomentCopies:
         if whole == ticket and await self._has_copies(names, ticket):
             return {"age_s": trio.current_time() - held_at, "paused_s": paused_s}
         host, _ = split_address(order["source"])
-        origins = (await self._ask(order, origins=1))["origins"]
+        source = await self._ask(order, origins=1)
+        origins, ordered = source["origins"], _map_generations(order)
         places = {name: await place_of(self._engine, name) for name in names}
+        rounds: dict[str, Round] = {}
         for name, place in places.items():
-            if await threads.run_sync(kept_copies.is_of_another, place, host, origins[name]):
-                raise CopyBroken(
-                    f"volume {name} was deleted on its node and made anew, so the last copy is kept; to go on with the new "
-                    f"data, run `docker volume rm {name}` on the node with the copy; or, {FROM_COPY}"
-                )
+            generation = confirm_generation(ordered.get(name), source.get("tokens", {}).get(name))
+            rounds[name] = Round(generation, order["base"], keeps_generations=bool(ordered))
+            await self._check_origin(name, place, host, origins[name])
         receivers = {name: await self._begin(name, place, order) for name, place in places.items()}
         for _ in range(PASSES_MAX):
             began = trio.current_time()
             for name, receiver in receivers.items():
-                await self._pass_with_room(order, name, receiver)
+                await self._pass_making_room(order, name, receiver, rounds)
             if trio.current_time() - began <= SHORT_S:
                 break
         held = await self._ask(order, hold=1)
-        held_at = trio.current_time()
-        if held["origins"] != origins:
-            raise CopyBroken("a volume was deleted and made anew while the copy was made")
-        for name, receiver in receivers.items():
-            await self._pass(order, receiver, volume=name, held=1)
-        for name, place in places.items():
-            await threads.run_sync(kept_copies.finish, place, ticket, host, origins[name])
+        held_at, now = trio.current_time(), SystemClock().now()
+        try:
+            if held["origins"] != origins:
+                raise CopyBroken("a volume was deleted and made anew while the copy was made")
+            for name, receiver in receivers.items():
+                await self._pass(order, receiver, volume=name, held=1)
+            for name, place in places.items():
+                round = evolve(rounds[name], date=format_day(now), snapshot_at=now)
+                await self._volumes.run(partial(kept_copies.finish, place, ticket, host, origins[name], round))
+        except (CopyBroken, OSError) as error:
+            if held["paused_s"] >= LONG_PAUSE_S:
+                raise PauseTooLong(str(error)) from None
+            raise
         self._whole[names[0]] = ticket, held_at, held["paused_s"]
         return {"age_s": trio.current_time() - held_at, "paused_s": held["paused_s"]}
 
-    async def _has_copies(self, names: Sequence[str], moment: str) -> bool:
-        places = [await self._engine.find_volume(name) for name in names]
-        return all(place and kept_copies.has_copy(Path(place), moment) for place in places)
+    async def _check_origin(self, name: str, place: Path, host: str, origin: str) -> None:
+        """Protect replicas without a generation from a volume that was created again. The rotation protects the others."""
+        replicas = await self._volumes.run(partial(procedures.list_replicas, volume=name))
+        is_unprotected = any(one.generation is None for one in replicas)
+        if is_unprotected and await threads.run_sync(kept_copies.is_of_another, place, host, origin):
+            raise CopyBroken(
+                f"volume {name} was deleted on its node and made anew, so the last copy is kept; to go on with the new "
+                f"data, run `docker volume rm {name}` on the node with the copy; or, {FROM_COPY}"
+            )
+
+    async def _has_copies(self, names: Sequence[str], snapshot: str) -> bool:
+        def check(storage: VolumeStorage) -> bool:
+            return all(any(one.snapshot == snapshot for one in procedures.list_replicas(storage, it)) for it in names)
+
+        return await self._volumes.run(check)
 
     async def _begin(self, name: str, place: Path, order: Mapping[str, Any]) -> Receiver:
         ticket, receiver = self._taken.get(name, ("", None))
@@ -252,6 +333,26 @@ class MomentCopies:
             receiver = Receiver(part, number)
             self._taken[name] = order["ticket"], receiver
         return receiver
+
+    async def _pass_making_room(
+        self, order: Mapping[str, Any], name: str, receiver: Receiver, rounds: Mapping[str, Round]
+    ) -> None:
+        """Receive a pass. If it does not fit, delete the replicas that the end of the round would delete, and try again."""
+
+        def free_space(storage: VolumeStorage) -> list[bool]:
+            return [
+                procedures.free_replica_space(
+                    storage, volume, one.generation, base=one.base, keeps_generations=one.keeps_generations
+                )
+                for volume, one in rounds.items()
+            ]
+
+        try:
+            await self._pass_with_room(order, name, receiver)
+        except DiskFull:
+            if not any(await self._volumes.run(free_space)):
+                raise
+            await self._pass_with_room(order, name, receiver)
 
     async def _pass_with_room(self, order: Mapping[str, Any], name: str, receiver: Receiver) -> None:
         room = await threads.run_sync(room_of, receiver)
@@ -270,9 +371,17 @@ class MomentCopies:
         async with asked(self._dial, order["source"], _target(order, query)) as (answer, _):
             body = await read(answer)
             if answer.status != 200:
-                raise CopyBroken(message_of(body, REFUSED))
+                text = message_of(body, REFUSED)
+                if text == NOT_ORDERED:
+                    raise NotOrdered(text)
+                raise PauseTooLong(text) if answer.status == GIVEN_UP_STATUS else CopyBroken(text)
             found: dict[str, Any] = json.loads(body)
             return found
+
+
+def _map_generations(order: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an order's encoded generations by volume; empty if the leader keeps none."""
+    return dict(zip(order["volumes"], order.get("generations", ()), strict=False))
 
 
 def _target(order: Mapping[str, Any], query: Mapping[str, object]) -> str:

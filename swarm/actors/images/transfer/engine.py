@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Collection, Iterator, Mapping
 from contextlib import aclosing, contextmanager
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -20,7 +20,8 @@ CALL_S = 30.0
 """For calls that change a name or read a description."""
 SILENCE_S = 600.0
 """A push or a pull that says nothing for so long has failed. Engines tell its progress, but not while they unpack a layer."""
-
+LABEL_SERVICE_ID = "swarm.service.id"
+"""As in `executors.docker.config`, which is too heavy for the transfer process."""
 
 JSON: Headers = (("Content-Type", "application/json"),)
 
@@ -124,20 +125,39 @@ class LocalEngine:
         query = urlencode({"all": 1, "filters": json.dumps({"ancestor": [image]})})
         return bool(json.loads(await self._call("GET", f"/containers/json?{query}")))
 
+    async def list_volumes(self) -> list[dict[str, Any]]:
+        """Return the descriptions of all volumes."""
+        return list(json.loads(await self._call("GET", "/volumes")).get("Volumes") or ())
+
+    async def inspect_volume(self, name: str) -> dict[str, Any] | None:
+        """Return a volume's description; None if the engine does not have it."""
+        answer = await self._call("GET", f"/volumes/{quote(name, safe='')}", missing_ok=True)
+        return dict(json.loads(answer)) if answer else None
+
+    async def create_volume(self, name: str, labels: Mapping[str, str]) -> dict[str, Any]:
+        """Create a local volume unless it exists, and return its description."""
+        body = json.dumps({"Name": name, "Labels": dict(labels)}).encode()
+        return dict(json.loads(await self._call("POST", "/volumes/create", JSON, body)))
+
+    async def remove_volume(self, name: str) -> None:
+        """Remove a volume, if it exists. Raises `EngineError` if a container refers to it."""
+        await self._call("DELETE", f"/volumes/{quote(name, safe='')}", missing_ok=True)
+
     async def volume_place(self, name: str) -> str:
         """Where the files of a local volume are. It is made if it is missing."""
-        return _place(name, await self._call("POST", "/volumes/create", JSON, json.dumps({"Name": name}).encode()))
+        return _place(await self.create_volume(name, {}))
 
     async def find_volume(self, name: str) -> str:
         """Where the files of a local volume are; empty if the engine does not have it."""
-        answer = await self._call("GET", f"/volumes/{quote(name, safe='')}", missing_ok=True)
-        return _place(name, answer) if answer else ""
+        found = await self.inspect_volume(name)
+        return "" if found is None else _place(found)
 
-    async def volume_users(self, name: str) -> list[str]:
-        """The names of running containers with a volume."""
+    async def volume_users(self, name: str, except_services: Collection[str] = ()) -> list[str]:
+        """Return the names of the running containers with a volume, leaving out the tasks of the services with these ids."""
         query = urlencode({"filters": json.dumps({"volume": [name]})})
         found = json.loads(await self._call("GET", f"/containers/json?{query}"))
-        return [str(one["Names"][0]).lstrip("/") for one in found]
+        others = [one for one in found if (one.get("Labels") or {}).get(LABEL_SERVICE_ID) not in except_services]
+        return [str(one["Names"][0]).lstrip("/") for one in others]
 
     async def pause(self, container: str) -> None:
         """Have none of its processes run, until `go_on`."""
@@ -228,10 +248,14 @@ def _reached() -> Iterator[None]:
         raise NoEngine(f"the engine does not answer: {error}") from None
 
 
-def _place(name: str, answer: bytes) -> str:
-    volume = json.loads(answer)
-    if volume.get("Driver") != "local" or volume.get("Options"):
-        raise EngineError(f"volume {name} is not a plain one of this engine")
+def is_plain(volume: Mapping[str, Any]) -> bool:
+    """Return whether a volume is an ordinary directory of the engine, without a driver or options."""
+    return volume.get("Driver") == "local" and not volume.get("Options")
+
+
+def _place(volume: Mapping[str, Any]) -> str:
+    if not is_plain(volume):
+        raise EngineError(f"volume {volume.get('Name')} is not a plain one of this engine")
     return str(volume["Mountpoint"])
 
 

@@ -2,10 +2,13 @@
 
     200  the next pass, as `ports/storage/tree_copy.py` writes it, for a node whose last complete one had the number N
     403  the ticket is not that of a move from here
-    404  the volume is not here any more
+    404  the volume is not here any more, or is not the primary of the generation that the order names
     409  a container writes to the volume, and the last pass must wait for its end
+    423  a container that the move would not stop uses the volume
 
 With `room=BYTES`, a pass that cannot fit is not begun: see `ports/storage/tree_room.py`. Older nodes neither send nor read it.
+
+The header `Generation` has the token that the source has verified. Older nodes do not send it.
 
 Files are read and written where the engine says that the volume is. So the daemon has to run as root, beside the engine.
 A target's volume changes only when the last pass is whole: see `ports/storage/arrivals.py`.
@@ -13,11 +16,13 @@ A target's volume changes only when the last pass is whole: see `ports/storage/a
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote, urlencode
@@ -26,15 +31,22 @@ import trio
 from attrs import frozen
 
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine, message_of
+from swarm.actors.images.transfer.engine_volumes import EngineVolumes
 from swarm.actors.images.transfer.peers import ENDED, Dial
 from swarm.http.client import fetch, read
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, header
 from swarm.model.states import MoveStep
+from swarm.model.volume_markers import Generation
+from swarm.plan.volumes.node_rules import decode_generation, format_day
 from swarm.ports import threads
-from swarm.ports.storage import arrivals, disk, kept_copies
+from swarm.ports.clock import SystemClock
+from swarm.ports.storage import arrivals, disk
+from swarm.ports.storage import volume_procedures as procedures
+from swarm.ports.storage.kept_copies import PauseTooLong
 from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Sender
 from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.tree_room import Room, if_it_fits, room_of
+from swarm.ports.storage.volume_storage import ReplicaGone, VolumeInUse
 
 log = logging.getLogger("swarm.volumes")
 
@@ -52,12 +64,33 @@ STOPPING_S = 3600.0
 """For so long, a target remembers what it has while the service stops."""
 
 
+class NotOrdered(CopyBroken):
+    """The source does not know the ticket. Usually its order is still on the way."""
+
+
+class DiskFull(CopyBroken):
+    """A pass does not fit on the target's disk."""
+
+
+_ERROR_KINDS: dict[type, str] = {
+    VolumeInUse: "used",
+    ReplicaGone: "gone",
+    NotOrdered: "early",
+    PauseTooLong: "given-up",
+}
+"""Tell the daemon how to retry. Any other error has the kind `later`."""
+
+
 @frozen
 class Given:
     """A volume that another node may get."""
 
     ticket: str
     sender: Sender
+    generation: Generation | None
+    successor: str
+    services: tuple[str, ...] | None
+    """See `VolumeTask`."""
 
 
 class VolumeCopies:
@@ -65,6 +98,7 @@ class VolumeCopies:
 
     def __init__(self, engine: LocalEngine, dial: Dial) -> None:
         self._engine = engine
+        self._volumes = EngineVolumes(engine)
         self._dial = dial
         self._given: dict[str, Given] = {}
         self._obstacles: dict[str, str] = {}
@@ -82,14 +116,19 @@ class VolumeCopies:
     # --- giving ----------------------------------------------------------------------------------------------------
     async def give(self, order: Mapping[str, Any]) -> dict[str, Any]:
         """Let the holder of the ticket get the volume."""
-        name, given = order["volume"], self._given.get(order["volume"])
-        if given is None or given.ticket != order["ticket"]:
-            self._obstacles[order["ticket"]] = ""
+        name, ticket, given = order["volume"], order["ticket"], self._given.get(order["volume"])
+        if given is not None and given.ticket == ticket:
+            sender = given.sender
+        else:
             try:
-                self._given[name] = Given(order["ticket"], Sender(await self._source(name)))
+                sender = Sender(await self._source(name))
             except (CopyBroken, EngineError) as error:
-                self._obstacles[order["ticket"]] = str(error)
+                self._obstacles[ticket] = str(error)
                 raise
+        self._obstacles.pop(ticket, None)
+        generation, services = decode_generation(order.get("generation")), order.get("services")
+        services = None if services is None else tuple(services)
+        self._given[name] = Given(ticket, sender, generation, order.get("successor", ""), services)
         return {}
 
     async def answer(self, request: HttpRequest) -> Answer:
@@ -97,32 +136,42 @@ class VolumeCopies:
         name = unquote(request.path.removeprefix(PREFIX))
         given = self._given.get(name)
         if given is None or request.value("ticket") != given.ticket:
-            return Refusal(
-                403, self._obstacles.get(request.value("ticket")) or f"volume {name} does not move from here"
-            )
+            return Refusal(403, self._obstacles.get(request.value("ticket")) or _describe_unordered(name))
+        is_last = request.value("last") == "1"
         try:
             await self._source(name)
-        except (CopyBroken, EngineError) as error:
+            await self._volumes.run(lambda it: procedures.check_source(it, name, given.generation, given.successor))
+            if is_last:
+                await self._volumes.run(partial(procedures.begin_last_pass, volume=name))
+            elif given.services is not None and (others := await self._engine.volume_users(name, given.services)):
+                text = f"volume {name} is used by {', '.join(others)}, which the move would not stop"
+                return Refusal(423, f"{text}; the move continues once that container has stopped")
+        except VolumeInUse as error:
+            return Refusal(409, str(error))
+        except (CopyBroken, EngineError, OSError) as error:
             return Refusal(404, str(error))
-        is_last = request.value("last") == "1"
-        if is_last and (users := await self._engine.volume_users(name)):
-            return Refusal(409, f"{', '.join(users)} still writes to volume {name}")
-        place = (("Place", disk.identity(str(given.sender.root))),)
-        parts = given.sender.parts(int(request.value("have", "0")), is_at_rest=is_last)
-        return Response(200, place, self._parts(given, within_room(request, given.sender, parts), is_last))
+        headers = [("Place", disk.identity(str(given.sender.root)))]
+        if given.generation is not None:
+            headers.append(("Generation", given.generation.token))
+        parts = within_room(
+            request, given.sender, given.sender.parts(int(request.value("have", "0")), is_at_rest=is_last)
+        )
+        return Response(200, tuple(headers), self._parts(name, given, parts, is_last))
 
     async def _source(self, name: str) -> Path:
         advice = f"`swarm volume update {name} --home NODE` ends the move and names the node that has the data"
         return await source_of(self._engine, name, f"{advice}, or where the service starts without them")
 
-    async def _parts(self, given: Given, parts: Iterator[bytes], is_last: bool) -> AsyncGenerator[bytes, None]:
+    async def _parts(
+        self, name: str, given: Given, parts: Iterator[bytes], is_last: bool
+    ) -> AsyncGenerator[bytes, None]:
         while (part := await threads.run_sync(next, parts, b"", limiter=self._busy)) != b"":
             if not disk.is_directory(str(given.sender.root)):  # a pass leaves out what vanishes, and would end as whole
                 raise FileNotFoundError(f"{given.sender.root} was deleted while it moved")
             yield part
         if is_last:
-            with suppress(OSError):  # a full disk is a reason to move
-                await threads.run_sync(kept_copies.let_replace, given.sender.root)
+            with suppress(CopyBroken):  # the pass is complete even if the engine has just stopped answering
+                await self._volumes.run(partial(procedures.end_last_pass, volume=name))
 
     # --- taking ----------------------------------------------------------------------------------------------------
     async def take(self, order: Mapping[str, Any]) -> dict[str, Any]:
@@ -131,14 +180,14 @@ class VolumeCopies:
         before_s = math.inf
         for _ in range(PASSES_MAX):
             began = trio.current_time()
-            found = await self._take(order)
+            await self._take(order)
             took_s = trio.current_time() - began
-            if found or order["step"] == MoveStep.LAST.value or took_s <= SHORT_S or took_s > SHORTER * before_s:
+            if order["step"] == MoveStep.LAST.value or took_s <= SHORT_S or took_s > SHORTER * before_s:
                 break
             before_s = took_s
-        return found
+        return {}
 
-    async def _take(self, order: Mapping[str, Any]) -> dict[str, Any]:
+    async def _take(self, order: Mapping[str, Any]) -> None:
         """One pass. The last one does not ask whether it fits, since the service waits."""
         name = order["volume"]
         if order["step"] == MoveStep.LAST.value:
@@ -163,54 +212,56 @@ class VolumeCopies:
         is_there = receiver is not None and ticket == order["ticket"] and disk.is_directory(str(receiver.root))
         return receiver if is_there else None
 
-    async def _pass(self, order: Mapping[str, Any], room: Room | None) -> dict[str, Any]:
+    async def _pass(self, order: Mapping[str, Any], room: Room | None) -> None:
         name, is_last, receiver = order["volume"], order["step"] == MoveStep.LAST.value, self._receiver(order)
         query = {"ticket": order["ticket"], "have": 0 if receiver is None else receiver.number, "last": int(is_last)}
         target = f"{PREFIX}{quote(name, safe='')}?{urlencode(query | room_query(room))}"
         async with asked(self._dial, order["source"], target) as (answer, patience):
             if answer.status != 200:
                 text = message_of(await read(answer), REFUSED)
-                return {"error": text, "kind": "used" if answer.status == 409 else "later"}
+                if text == _describe_unordered(name):
+                    raise NotOrdered(text)
+                raise VolumeInUse(text) if answer.status == 409 else CopyBroken(text)
             place = await place_of(self._engine, name)
             if header(answer.headers, "place") == disk.identity(str(place)):
-                return {}  # both nodes use one engine, and so the same volume
-            await self._check(name, place, order["ticket"])
+                return  # both nodes use one engine, and so the same volume
+            generation = confirm_generation(order.get("generation"), header(answer.headers, "generation"))
+            move = name, generation, order.get("successor", ""), order["ticket"]
+            await self._volumes.run(lambda storage: procedures.check_move_target(storage, *move))
             if receiver is None:
                 receiver = Receiver(await threads.run_sync(arrivals.begin, place))
                 self._taken[name] = order["ticket"], receiver
             await receive(answer, receiver, patience, self._busy)
             self._awaits_last_until = -math.inf if is_last else trio.current_time() + STOPPING_S
         if is_last:
-            await self._check(name, place, order["ticket"])
-            # Tasks write here next. The mark comes first, so that this move can be repeated after a crash.
-            await threads.run_sync(kept_copies.let_replace, place, order["ticket"])
-            await threads.run_sync(arrivals.put_in_place, place)
-        return {}
+            date = format_day(SystemClock().now())
+            await self._volumes.run(lambda storage: procedures.put_move_in_place(storage, *move, date))
 
     async def end(self, order: Mapping[str, Any]) -> dict[str, Any]:
         """The volume moves here no longer, whether it has arrived or not: delete what is left beside its data."""
         self._taken.pop(order["volume"], None)
         if not self._taken:
             self._awaits_last_until = -math.inf
-        if place := await self._engine.find_volume(order["volume"]):
-            await threads.run_sync(arrivals.tidy, Path(place))
+        await self._volumes.run(partial(procedures.tidy_move, volume=order["volume"]))
         return {}
 
-    # --- the engine's volumes --------------------------------------------------------------------------------------
-    async def _check(self, name: str, place: Path, ticket: str) -> None:
-        """Make sure that the volume may be overwritten. What others have put into one of this name is never touched."""
-        if users := await self._engine.volume_users(name):
-            raise CopyBroken(f"{', '.join(users)} uses a volume {name} here")
-        if not await threads.run_sync(kept_copies.is_replaceable, place, ticket):
-            raise CopyBroken(
-                f"there are other data in a volume {name} here; `docker volume rm {name}` on this node deletes them"
-            )
+
+def _describe_unordered(name: str) -> str:
+    """Return the refusal of an unknown ticket. Targets recognize it by its text, which earlier releases send too."""
+    return f"volume {name} does not move from here"
+
+
+def confirm_generation(ordered: Mapping[str, Any] | None, verified_token: str | None) -> Generation | None:
+    """Return the generation that an order names if the source has verified it. An earlier release sends whatever it has."""
+    generation = decode_generation(ordered)
+    return generation if generation is not None and generation.token == verified_token else None
 
 
 async def place_of(engine: LocalEngine, name: str) -> Path:
     """The directory of a volume that gets data, which is made if it is missing. Raises `CopyBroken`."""
     place = Path(await engine.volume_place(name))
-    await threads.run_sync(arrivals.repair, place)
+    seen(name, place.parent)
+    await EngineVolumes(engine).run(partial(procedures.repair, volume=name))
     return seen(name, place)
 
 
@@ -247,7 +298,7 @@ def no_room(name: str, receiver: Receiver, room: Room | None, refused: NoRoom, a
 
     room = room or Room()
     needed, free = size(refused.size_bytes - room.held_bytes), size(room.free_bytes)
-    return CopyBroken(
+    return DiskFull(
         f"no room in {receiver.root.parent}: volume {name} needs up to {needed}, and {free} are free; make room on "
         f"the node that gets it, and {advice}"
     )
@@ -282,7 +333,8 @@ async def receive(
                 try:
                     await threads.run_sync(receiver.write, part, limiter=limiter)
                 except OSError as error:
-                    raise CopyBroken(f"the data cannot be written to {receiver.root}: {error.strerror}") from None
+                    kind = DiskFull if error.errno in (errno.ENOSPC, errno.EDQUOT) else CopyBroken
+                    raise kind(f"the data cannot be written to {receiver.root}: {error.strerror}") from None
                 patience.deadline = trio.current_time() + SILENCE_S
     finally:
         receiver.close()
@@ -297,7 +349,7 @@ async def carried_out(
     try:
         return await work(order)
     except (CopyBroken, EngineError, OSError) as error:
-        return {"error": str(error), "kind": "later"}
+        return {"error": str(error), "kind": _ERROR_KINDS.get(type(error), "later")}
 
 
 class Turns:

@@ -8,7 +8,7 @@ from typing import Any, cast
 import trio
 import trio.testing
 
-from swarm.actors.images.node_volumes import NodeVolumes
+from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.wire.messages.volume_moves import ArrivalTask, VolumeTasks
 
 
