@@ -68,7 +68,7 @@ def refusal(size_bytes: int) -> bytes:
 
 
 @frozen
-class _Sent:
+class SentFile:
     """What the receiver has of a file."""
 
     inode: int
@@ -86,8 +86,19 @@ class Sender:
     """That of the last complete pass, which no other pass of any sender has."""
     sent: int = 0
     """Bytes of blocks in this pass."""
-    _files: dict[str, _Sent] | None = field(factory=dict)
+    _files: dict[str, SentFile] | None = field(factory=dict)
     """What the receiver has; None if the last pass was broken off."""
+
+    @property
+    def base(self) -> int:
+        """Return the pass number that a receiver must have for the next pass to be incremental; -1 if there is none."""
+        return -1 if self._files is None else self.number
+
+    def seed(self, files: dict[str, SentFile]) -> int:
+        """Record that the receiver has exactly these files (see `tree_manifest.py`), and return the number of that state."""
+        number = time.time_ns()
+        self.number, self._files = number, files
+        return number
 
     def parts(self, have: int, *, is_moment: bool = False, is_at_rest: bool = False) -> Generator[bytes, None, None]:
         """The next pass, for a receiver whose last complete pass had the number `have`.
@@ -114,9 +125,9 @@ class Sender:
 class _Pass:
     """One pass of a sender. `known` is what the receiver has before it, `files` what it has afterwards."""
 
-    def __init__(self, sender: Sender, known: dict[str, _Sent], is_moment: bool, is_awaited: bool) -> None:
+    def __init__(self, sender: Sender, known: dict[str, SentFile], is_moment: bool, is_awaited: bool) -> None:
         self._sender, self._known, self._is_moment, self._is_awaited = sender, known, is_moment, is_awaited
-        self.files: dict[str, _Sent] = {}
+        self.files: dict[str, SentFile] = {}
         self.out = bytearray()
         self._read_bytes = 0
         """Since the last part."""
@@ -149,7 +160,7 @@ class _Pass:
         self._is_folder[found.name] = stat.S_ISDIR(info.st_mode)
 
     def _file(self, name: str, inode: int, opened: IO[bytes], about: dict[str, Any]) -> Iterator[bytes]:
-        stamp, before = _stamp(opened, about, is_synced=not self._is_awaited), self._known.get(name)
+        stamp, before = take_stamp(opened, about, is_synced=not self._is_awaited), self._known.get(name)
         if before is None and self._has_left(former := self._names.get(inode, "")):
             before, about["was"] = self._known.pop(former), _encoded(former)
         elif before is not None and stamp and before.stamp == stamp:
@@ -162,7 +173,7 @@ class _Pass:
             self._clones.append((name, clone, inode, about, digests))
             return
         digests = yield from self._blocks(opened, about, digests)
-        self.files[name] = _Sent(inode, () if self._is_awaited else stamp, digests)
+        self.files[name] = SentFile(inode, () if self._is_awaited else stamp, digests)
 
     def _has_left(self, name: str) -> bool:
         """Whether no file has this name here any more, and the receiver still has the one that had it."""
@@ -197,7 +208,7 @@ class _Pass:
     def rest(self) -> Iterator[bytes]:
         """Send what the file system has kept, and further names of files."""
         for name, clone, inode, about, digests in self._clones:
-            self.files[name] = _Sent(inode, (), (yield from self._blocks(clone, about, digests)))
+            self.files[name] = SentFile(inode, (), (yield from self._blocks(clone, about, digests)))
         for name, first, about in self._twins:
             self.files[name] = self.files[first]
             self.out += _line(about | {"twin": _encoded(first)})
@@ -220,7 +231,7 @@ class _Pass:
             clone.close()
 
 
-def _stamp(opened: IO[bytes], about: dict[str, Any], *, is_synced: bool) -> tuple[int, ...]:
+def take_stamp(opened: IO[bytes], about: dict[str, Any], *, is_synced: bool) -> tuple[int, ...]:
     """What tells whether a file has changed since; empty if that must not be believed. Completes `about`.
 
     While programs wait nothing is synced. So what such a pass sends is looked at again by the next one.
