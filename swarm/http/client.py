@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterable
 
 import h11
 import trio
@@ -19,17 +19,31 @@ class BadAnswer(Exception):
 
 
 async def fetch(
-    stream: trio.abc.Stream, method: str, target: str, headers: Headers = (), body: bytes = b"", host: str = "localhost"
+    stream: trio.abc.Stream,
+    method: str,
+    target: str,
+    headers: Headers = (),
+    body: bytes | AsyncIterable[bytes] = b"",
+    host: str = "localhost",
 ) -> Response:
-    """The answer to one request. Its body is a generator, which closes the stream at its end. Raises `BadAnswer`."""
+    """The answer to one request. Its body is a generator, which closes the stream at its end. Raises `BadAnswer`.
+
+    An iterable `body` is sent in chunks as it is produced.
+    """
     http = h11.Connection(h11.CLIENT)
     fields = [("Host", host), ("Connection", "close"), *headers]
-    if body:
+    if not isinstance(body, bytes):
+        fields.append(("Transfer-Encoding", "chunked"))
+    elif body:
         fields.append(("Content-Length", str(len(body))))
     is_answered = False
     try:
         sent = [http.send(h11.Request(method=method, target=target, headers=fields))]
-        if body:
+        if not isinstance(body, bytes):
+            await stream.send_all(sent.pop() or b"")
+            async for chunk in body:
+                await stream.send_all(http.send(h11.Data(data=chunk)) or b"")
+        elif body:
             sent.append(http.send(h11.Data(data=body)))
         sent.append(http.send(h11.EndOfMessage()))
         await stream.send_all(b"".join(part for part in sent if part))
