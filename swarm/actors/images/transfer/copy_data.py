@@ -2,6 +2,8 @@
 
     ?origins=1             by volume, what tells it from another one of its name; refused if one is missing, or is not
                            the primary of the order's generation
+    ?volume=NAME&manifest=1
+                           a POST that tells the source which files the target has: see `resync.py`
     ?volume=NAME&have=N    a pass, as `ports/storage/tree_copy.py` writes it, while programs write; `room` as in `volume_data.py`
     ?hold=1                pauses the containers, keeps what has changed in all of the volumes, and lets the containers go on
     ?volume=NAME&held=1    what was kept
@@ -15,7 +17,7 @@ from __future__ import annotations
 import json
 import logging
 import math
-from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -29,6 +31,7 @@ from swarm.actors.images.transfer.client import PAUSED
 from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine, message_of
 from swarm.actors.images.transfer.engine_volumes import EngineVolumes
 from swarm.actors.images.transfer.peers import Dial
+from swarm.actors.images.transfer.resync import accept_manifest, iterate_in_thread, needs_manifest, send_manifest
 from swarm.actors.images.transfer.volume_data import (
     REFUSED,
     DiskFull,
@@ -53,6 +56,7 @@ from swarm.ports.storage import disk, kept_copies
 from swarm.ports.storage import volume_procedures as procedures
 from swarm.ports.storage.kept_copies import Held, PauseTooLong, Round
 from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Sender
+from swarm.ports.storage.tree_manifest import punch_holes
 from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.tree_room import room_of
 from swarm.ports.storage.volume_storage import VolumeStorage
@@ -155,7 +159,8 @@ class MomentCopies:
                 # After the pause, since a volume without containers may be deleted while it is read.
                 origins = await self._origins(given)
                 tokens = {name: one.token for name, one in given.generations.items() if one is not None}
-                return json_response({"paused_s": paused_s, "origins": origins, "tokens": tokens})
+                bases = {name: sender.base for name, sender in given.senders.items()}
+                return json_response({"paused_s": paused_s, "origins": origins, "tokens": tokens, "bases": bases})
             except (CopyBroken, EngineError, OSError) as error:
                 kept_copies.forget(given.held.values())
                 given.held = {}
@@ -163,11 +168,15 @@ class MomentCopies:
         name = request.value("volume")
         if name not in given.senders:
             return Refusal(404, f"volume {name} is not copied")
+        if request.value("manifest"):
+            return await accept_manifest(request, given.senders[name], self._busy)
         if not request.value("held"):
             parts = given.senders[name].parts(int(request.value("have", "0")))
-            return Response(200, (), self._parts(within_room(request, given.senders[name], parts)))
+            return Response(200, (), iterate_in_thread(within_room(request, given.senders[name], parts), self._busy))
         held = given.held.pop(name, None)
-        return Refusal(409, "it was not kept") if held is None else Response(200, (), self._parts(held.parts()))
+        if held is None:
+            return Refusal(409, "it was not kept")
+        return Response(200, (), iterate_in_thread(held.parts(), self._busy))
 
     async def _source(self, name: str) -> Path:
         advice = f"restore it there, or name the node that has it with `swarm volume update {name} --home NODE`"
@@ -181,10 +190,6 @@ class MomentCopies:
             await self._volumes.run(partial(procedures.check_source, volume=name, generation=generation))
             origins[name] = await threads.run_sync(kept_copies.origin, place, fresh)
         return origins
-
-    async def _parts(self, parts: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
-        while (part := await threads.run_sync(next, parts, b"", limiter=self._busy)) != b"":
-            yield part
 
     async def _hold(self, given: Given) -> float:
         """Take a snapshot of what has changed, and return the seconds for which containers were paused."""
@@ -286,6 +291,9 @@ class MomentCopies:
             rounds[name] = Round(generation, order["base"], keeps_generations=bool(ordered))
             await self._check_origin(name, place, host, origins[name])
         receivers = {name: await self._begin(name, place, order) for name, place in places.items()}
+        for name, receiver in receivers.items():
+            if await needs_manifest(receiver, source.get("bases", {}).get(name)):
+                await self._resync(order, name, receiver, rounds)
         for _ in range(PASSES_MAX):
             began = trio.current_time()
             for name, receiver in receivers.items():
@@ -333,6 +341,15 @@ class MomentCopies:
             receiver = Receiver(part, number)
             self._taken[name] = order["ticket"], receiver
         return receiver
+
+    async def _resync(
+        self, order: Mapping[str, Any], name: str, receiver: Receiver, rounds: Mapping[str, Round]
+    ) -> None:
+        """Bring files up to date that the source does not know of, without transferring the unchanged data."""
+        target = _target(order, {"volume": name, "manifest": 1})
+        await send_manifest(self._dial, order["source"], target, receiver, self._busy)
+        await self._pass_making_room(order, name, receiver, rounds)
+        await threads.run_sync(punch_holes, receiver.root)
 
     async def _pass_making_room(
         self, order: Mapping[str, Any], name: str, receiver: Receiver, rounds: Mapping[str, Round]

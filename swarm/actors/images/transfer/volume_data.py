@@ -305,19 +305,36 @@ def no_room(name: str, receiver: Receiver, room: Room | None, refused: NoRoom, a
 
 
 @asynccontextmanager
-async def asked(dial: Dial, source: str, target: str) -> AsyncIterator[tuple[Response, trio.CancelScope]]:
-    """Another node's answer to `GET target`, and the patience with it. Raises `CopyBroken` if the connection breaks off."""
+async def asked(
+    dial: Dial, source: str, target: str, upload: AsyncIterator[bytes] | None = None
+) -> AsyncIterator[tuple[Response, trio.CancelScope]]:
+    """Send `GET target`, or POST an `upload`, to another node. Yield the answer and the scope of its silence timeout.
+
+    Raises `CopyBroken` if the connection breaks off.
+    """
     stream = None
     try:
         with trio.fail_after(CONNECT_S):
             stream = await dial(source)
         with trio.fail_after(SILENCE_S) as patience:
-            yield await fetch(stream, "GET", target), patience
+            if upload is None:
+                answer = await fetch(stream, "GET", target)
+            else:
+                async with aclosing(extend_deadline(upload, patience)) as body:
+                    answer = await fetch(stream, "POST", target, body=body)
+            yield answer, patience
     except ENDED as error:
         raise CopyBroken(f"the connection to {source} broke off: {error or type(error).__name__}") from None
     finally:
         if stream is not None:
             await trio.aclose_forcefully(stream)
+
+
+async def extend_deadline(parts: AsyncIterator[bytes], scope: trio.CancelScope) -> AsyncGenerator[bytes, None]:
+    """Yield the parts, and restart the silence timeout of `scope` with each."""
+    async for part in parts:
+        scope.deadline = trio.current_time() + SILENCE_S
+        yield part
 
 
 async def receive(
