@@ -125,7 +125,9 @@ def describe_promotion(
     if abandoned or unreported:
         yield "Its services will lose any write that is only in:"
         yield from (f"  {_describe(one, now)}" for one in abandoned)
-        yield from (f"  {hostname} (the primary node, which has not reported its data)" for hostname in unreported)
+        yield from (
+            f"  whatever {hostname} still has (the primary node; it reports no directory)" for hostname in unreported
+        )
         yield f"Nothing is deleted: a primary that is replaced is kept on its node as the volume {name}.lost-DATE."
     if companions:
         names = ", ".join(other.volume.name for other in companions)
@@ -205,6 +207,9 @@ def prune(context: Context, name: str, ids: Sequence[str], wait: Wait, *, is_sur
         return
 
     if not (is_sure and context.quiet):
+        # The dry run has only what the store knows. Listing the directories makes the nodes measure them.
+        measured = {(one.id, one.token): one for one in context.ask(ListVolumeDirectories(name))}
+        doomed = tuple([measured.get((one.id, one.token), one) for one in doomed])
         for line in format_directories(doomed):
             output.note(line)
         output.note(f"Deleting {_count(doomed)} frees {_sum_sizes(doomed)}.")
@@ -228,7 +233,8 @@ def _sum_sizes(directories: Sequence[DirectoryView]) -> str:
     if not sizes:
         return "an unknown amount of disk space"
     # Replicas share unchanged files by hard links, so a sum can be too high.
-    return f"{'up to' if len(sizes) == len(directories) else 'an unknown amount beyond'} {output.size(sum(sizes))}"
+    unmeasured = len(directories) - len(sizes)
+    return f"up to {output.size(sum(sizes))}" + (f", not counting {unmeasured} of unknown size" if unmeasured else "")
 
 
 def _check_deletions(context: Context, name: str, doomed: Sequence[DirectoryView]) -> str:

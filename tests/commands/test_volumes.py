@@ -238,9 +238,9 @@ def test_promote_reports_a_refusal_or_a_timeout(error: str, code: int, capsys: C
 def test_prune_previews_and_waits_until_the_directory_is_gone(capsys: Capture) -> None:
     deleting = make_view(deletions=(Deletion(W2, "data.lost-2026-12-24", "a"),))
     replies: dict[type, list[Any]] = {
-        PruneDirectories: [(LOST,)],
+        PruneDirectories: [(evolve(LOST, size_bytes=None),)],
         InspectVolume: [deleting, make_view()],
-        ListVolumeDirectories: [(PRIMARY,)],
+        ListVolumeDirectories: [(PRIMARY, LOST), (PRIMARY,)],
     }
     volume_directories.prune(make_leader(replies), "data", [LOST.id], Wait(), is_sure=True)
     out, err = capsys.readouterr()

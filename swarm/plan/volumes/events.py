@@ -103,10 +103,11 @@ def _explain_primary(view: StoreView, before: Volume, after: Volume, home: Home,
     is_same_data = not is_new_node and promotion.source is PromotionSource.DIRECTORY and not promotion.location
     if is_same_data and (move is not None or before.verification is not None):
         return None
+    origin = f"; it was on {former}" if is_new_node else ""
     if promotion.source is PromotionSource.EMPTY:
-        return VolumeEvent(VolumeAction.PROMOTE, home.node_id, f"starts empty on {home.hostname}; it was on {former}")
+        return VolumeEvent(VolumeAction.PROMOTE, home.node_id, f"starts empty on {home.hostname}{origin}")
     directory = ":".join(filter(None, (home.hostname, promotion.location)))
-    return VolumeEvent(VolumeAction.PROMOTE, home.node_id, f"{directory} becomes the primary; it was on {former}")
+    return VolumeEvent(VolumeAction.PROMOTE, home.node_id, f"{directory} becomes the primary{origin}")
 
 
 def _find_conflict_change(view: StoreView, before: Volume, after: Volume) -> Iterator[VolumeEvent]:
