@@ -26,8 +26,9 @@ from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.volume_storage import DATA, INCOMING, REPLACED, EngineVolume, Measurement, Note, VolumeError
 
 _RESERVE = "_reserve"
-RESERVE_BYTES = 64 << 10
-"""Space that is given up when a note does not fit. A full disk is a reason to move, and a move must write markers."""
+RESERVE_BYTES = 1 << 20
+"""Space that is given up when a note does not fit. A full disk is a reason to move, and a move must write markers. XFS needs
+several hundred kilobytes free to create any file."""
 
 
 @frozen

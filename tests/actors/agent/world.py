@@ -12,6 +12,7 @@ from attrs import define, field, frozen
 from swarm.actors.agent.agent import Agent
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.messages import SessionNews
+from swarm.actors.agent.tasks.start_gate import StartGate
 from swarm.model.ids import FileNumber, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import ContainerSpec, FileUse, NodeDescription, Port, ProcessSpec, ServiceSpec, TaskSpec
@@ -238,6 +239,7 @@ class Bench:
     executor_class: type[SimulatedExecutor] = SimulatedExecutor
     agent_class: type[Agent] = Agent
     plane: MemoryDataPlane | None = None
+    start_gate: StartGate | None = None
 
     @asynccontextmanager
     async def agent(self) -> AsyncIterator[LocalRef]:
@@ -249,7 +251,9 @@ class Bench:
             async with outside.open("node") as node:
                 front = await node.start("node", lambda: self.front)
                 executors = {"process": self.executor_class(self.machine)}
-                config = AgentConfig(ME, "me", executors, lambda: self.base, data_plane=self.plane)
+                config = AgentConfig(
+                    ME, "me", executors, lambda: self.base, data_plane=self.plane, start_gate=self.start_gate
+                )
                 yield await node.start(
                     "agent",
                     lambda: self.agent_class(

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -20,7 +21,16 @@ from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngi
 from swarm.actors.images.transfer.peers import Dial
 from swarm.actors.images.transfer.volume_data import carried_out
 from swarm.http.server import Server
+from swarm.model.volume_markers import (
+    Promotion,
+    PromotionSource,
+    start_generation,
+)
+from swarm.plan.volumes.node_rules import encode_generation
+from swarm.ports.storage import volume_procedures as procedures
 from swarm.ports.storage.kept_copies import note_paused
+from swarm.ports.storage.tree_copy import CopyBroken
+from swarm.ports.storage.volume_disk import open_folder
 from tests.actors.images.folder_engine import FolderEngine
 
 BLOCK = 16 << 10
@@ -293,3 +303,80 @@ async def test_a_copy_that_was_deleted_is_made_again(moment: str, base: str, tmp
         shutil.rmtree(tmp_path / "there/log")
         assert "error" not in await them.copy(moment, base)
         assert them.kept("log")[f"_copy-{moment}"] == {"wal": b"1"}
+
+
+@pytest.mark.parametrize("how", ["cancelled", "no answer", "late", "unpause fails"])
+async def test_interrupted_pause_is_always_undone(
+    how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    async with pair(tmp_path) as them:
+        scope, pause, unpause = trio.CancelScope(), them.here.pause, them.here.go_on
+
+        async def interrupted(container: str) -> None:
+            if how != "late":
+                await pause(container)
+            if how == "cancelled":
+                scope.cancel()
+                await trio.lowlevel.checkpoint()
+            elif how != "unpause fails":
+                raise NoEngine("the engine did not answer within 30 s")
+
+        async def refuse(container: str) -> None:
+            raise EngineError("cannot write to the freezer")
+
+        monkeypatch.setattr(them.here, "pause", interrupted)
+        monkeypatch.setattr(them.here, "go_on", refuse if how == "unpause fails" else unpause)
+        await them.giver.give({"volumes": ["data"], "ticket": "m1", "target": "w2"})
+        with scope, suppress(EngineError, CopyBroken):
+            await them.giver._hold(them.giver._given["m1"])
+        monkeypatch.undo()
+        if how == "late":
+            await pause("db.1.x")
+        assert bool(them.here.paused) == (how in ("late", "unpause fails"))
+        assert "error" not in await them.copy("m2"), "a pause of its own does not block the next round"
+        assert not them.here.paused and not (tmp_path / "give" / PAUSED).exists()
+
+
+async def test_round_that_exceeds_the_pause_limit_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with pair(tmp_path) as them:
+        monkeypatch.setattr(module, "PAUSE_S_MAX", 0.0)
+        assert (await them.copy("m1"))["kind"] == "given-up"
+
+
+async def test_oldest_replica_is_deleted_early_only_for_lack_of_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with pair(tmp_path) as them:
+        await them.copy("m1")
+        await them.copy("m2", "m1")
+        them.here.paused = ["db.1.x"]
+        assert "error" in await them.copy("m3", "m2") and "_copy-m1" in them.kept()
+        them.here.paused, original = [], module.Receiver.write
+
+        def write(self: Any, data: bytes) -> None:
+            if "_copy-m1" in them.kept():
+                raise OSError(errno.ENOSPC, "No space left on device")
+            original(self, data)
+
+        monkeypatch.setattr(module.Receiver, "write", write)
+        assert "error" not in await them.copy("m3", "m2")
+        assert [*them.kept()] == ["_copy-m2", "_copy-m3", "_data"]
+
+
+async def test_adopted_volume_is_replicated_on_top_of_its_unmarked_replica(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarm.ports.storage.tree_copy.YOUNG_NS", -(10**9))  # or files just written are read again
+    async with pair(tmp_path) as them:
+        await them.copy("m1")
+        generation = start_generation("one")
+        order = {"volumes": ["data"], "ticket": "m2", "generations": [encode_generation(generation)]}
+        await them.giver.give(order | {"target": "w2"})
+        order |= {"base": "m1", "source": "w1:1"}
+        assert "has no marker" in (await carried_out(them.taker.take, order))["error"]
+        source, holder = (open_folder(tmp_path / side / "data/_data")[0] for side in ("here", "there"))
+        procedures.promote(source, "data", generation, Promotion(PromotionSource.UNMARKED), {}, "")
+        assert "error" not in await carried_out(them.taker.take, order)
+        replicas = procedures.list_replicas(holder, "data")
+        assert [(one.snapshot, one.generation) for one in replicas] == [("m1", None), ("m2", generation)]
+        assert (tmp_path / "there/data/_copy-m2/table").stat().st_nlink == 2, "an unchanged file is not sent again"

@@ -18,9 +18,20 @@ from trio.testing import MockClock
 from swarm.actors.images.transfer.engine import LocalEngine
 from swarm.actors.images.transfer.volume_data import VolumeCopies, carried_out
 from swarm.http.server import Server
+from swarm.model.volume_markers import (
+    DirectoryRole,
+    Marker,
+    Promotion,
+    PromotionSource,
+    continue_generation,
+    start_generation,
+)
+from swarm.plan.volumes.node_rules import encode_generation
 from swarm.ports.storage import kept_copies
+from swarm.ports.storage import volume_procedures as procedures
 from swarm.ports.storage.tree_copy import Sender
 from swarm.ports.storage.tree_receiver import Receiver
+from swarm.ports.storage.volume_disk import open_folder
 from tests.actors.images.folder_engine import FolderEngine as Engine
 
 
@@ -355,3 +366,35 @@ async def test_a_volume_that_is_deleted_during_the_last_pass_does_not_arrive(
         monkeypatch.setattr(Sender, "parts", deleting)
         assert "error" in await them.take("last")
         assert files(tmp_path / "there/data/_data") == {}
+
+
+async def test_foreign_container_blocks_the_move_before_the_service_stops(tmp_path: Path) -> None:
+    async with pair(tmp_path) as them:
+        await them.giver.give({"volume": "data", "ticket": "t", "services": ["db"]})
+        them.here.users = ["db.1.x", "backup"]
+        found = await them.take()
+        assert found["kind"] == "later" and "volume data is used by backup, which" in found["error"]
+        them.here.users = ["db.1.x"]
+        assert await them.take() == {}
+
+
+@pytest.mark.parametrize("is_one_engine", [False, True])
+async def test_move_marks_its_data_with_the_verified_generation(is_one_engine: bool, tmp_path: Path) -> None:
+    async with pair(tmp_path, is_one_engine=is_one_engine) as them:
+        source, target = (open_folder(engine.root / "data/_data")[0] for engine in (them.here, them.there))
+        first = start_generation("one")
+        order = {"volume": "data", "ticket": "t", "step": "last", "source": "w1:1"}
+        marked = order | {"generation": encode_generation(first), "successor": "two"}
+        await them.giver.give(marked)
+        assert "has no marker" in (await carried_out(them.taker.take, marked))["error"]
+        procedures.promote(source, "data", first, Promotion(PromotionSource.UNMARKED), {}, "")
+        assert await carried_out(them.taker.take, marked) == {}
+        expected = (
+            Marker(DirectoryRole.PRIMARY, first) if is_one_engine else Marker(DirectoryRole.INCOMING, first, "two")
+        )
+        assert [one.marker for one in procedures.scan(target)] == [expected]
+        await trio.to_thread.run_sync(procedures.supersede, source, "data", "one", "two")
+        second = continue_generation(first, "two")
+        procedures.promote(target, "data", second, Promotion(PromotionSource.DIRECTORY, token="two"), {}, "")
+        assert [one.marker for one in procedures.scan(target)] == [Marker(DirectoryRole.PRIMARY, second)]
+        assert "error" in await carried_out(them.taker.take, marked), "a late order changes nothing"
