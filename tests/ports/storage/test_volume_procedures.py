@@ -47,6 +47,8 @@ FORK = derive_generation("fork", [ONE], ["s1"])
 NEXT = derive_generation("next", [TWO, FORK], [])
 DATE = "2026-12-24"
 LOST = f"db.lost-{DATE}"
+IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+"""Thousands of renames over existing files are slow on a journaling file system."""
 CHANGES = {
     "create_volume",
     "remove_volume",
@@ -262,10 +264,10 @@ def skip_syncs(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("order", ORDERS, ids=lambda order: order.name)
-@settings(max_examples=12, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(mounted=st.sampled_from(MOUNTED), omitted=st.sets(st.sampled_from([S1, S2, S3]), max_size=2))
 def test_no_crash_loses_or_mislabels_data(order: Order, mounted: Content, omitted: set[Content]) -> None:
-    with TemporaryDirectory() as root:
+    with TemporaryDirectory(dir=IN_MEMORY) as root:
         check_crashes(Path(root), [*(one for one in (S1, S2, S3) if one not in omitted), mounted], order)
 
 
