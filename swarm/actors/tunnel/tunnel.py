@@ -205,7 +205,10 @@ class Tunnel(Actor):
 
     async def _find_remotes(self, task: _Task) -> Mapping[NodeId, Remote]:
         """The other machines that have keys and addresses in the tunnels."""
-        peers = {peer.id: peer for _, wanted in task.wanted for peer in wanted.peers}
+        # Networks and the mesh learn of a node's keys at different times. The newest keys win, not the order of a set.
+        known = [peer for _, wanted in sorted(task.wanted, key=lambda item: item[0]) for peer in wanted.peers]
+        known.sort(key=lambda peer: (peer.id, [key.generation for key in reversed(peer.keys)]))
+        peers = {peer.id: peer for peer in known}
         usable = {
             id: peer for id, peer in peers.items() if peer.keys and peer.address and has_mesh_address(peer.number)
         }
