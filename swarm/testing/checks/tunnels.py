@@ -26,13 +26,9 @@ class TunnelChecker:
         self._wire = wire
         self._keys: dict[tuple[str, str], frozenset[str]] = {}
         """By sender and address: the keys that frames were last encrypted from and to."""
-        self._owners: dict[str, MemoryTunnels] = {}
-        """The machine of each key that was ever seen."""
 
     def problem(self) -> str:
         """The first frame that is not accepted now, although its keys are in use. Empty if there is none."""
-        for machine in self._wire.machines.values():
-            self._owners.update(dict.fromkeys([device.public for device in machine.devices.values()], machine))
         for machine in self._wire.machines.values():
             for address in machine.used():
                 mine, target = machine.target_of(address)
@@ -42,9 +38,6 @@ class TunnelChecker:
                 shaken_at = self._wire.shaken_at.get(keys)
                 if shaken_at is None or trio.current_time() - shaken_at > FRESH_S - MARGIN_S:
                     continue
-                receiver = self._owners.get(target)
-                if receiver is not None and not receiver.devices and not receiver.used():
-                    continue  # it is on no network any more, as when it leaves the cluster
                 if why := machine.why_refused(address):
                     return f"{machine.host} sends its networks' frames to {address}, and they are lost: {why}"
         return ""

@@ -85,7 +85,7 @@ RUNTIME_FAILS_ONE_IN = 12
 """Tasks, while all else fails as well."""
 FIRST_SERVICES = 3
 """Services that a story with features starts with, so that even a short one has something to act on."""
-ACTIONS_S = 3.0
+ACTIONS_S = 2.0
 """Longest pause between the starts of two operator actions of the features."""
 NOTHING = ResourceRequirements()
 SCARCE = (

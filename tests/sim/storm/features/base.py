@@ -171,7 +171,7 @@ class Feature:
         return {}
 
     def restored(self) -> None:
-        """Adjust expectations after the cluster was restored from a backup."""
+        """Adjust expectations after the cluster was restored from a backup. No manager has acted on it yet."""
 
     async def heal(self) -> None:
         """Do what an operator must do for the cluster to converge. All machines are up and active by now.

@@ -13,7 +13,6 @@ from swarm.model.mounts import driver_volumes
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, DriverVolumeSpec, Mount, Replicated, ServiceSpec
 from swarm.model.states import Availability, ClaimStep, MountType, VolumeStep
-from swarm.testing.checks.room import fits
 from swarm.testing.sim.machine import SimMachine
 from swarm.wire.messages.driver_volumes import CreateDriverVolume, UpdateDriverVolume
 from swarm.wire.messages.volumes import RemoveVolumes
@@ -91,18 +90,16 @@ class Csi(Feature):
             await self.story.ask(UpdateDriverVolume(name, Availability.ACTIVE))
 
     def excuses(self, task: Task) -> bool:
-        """A task waits while its volume is missing, or is in use on a node that cannot take the task."""
+        """A task waits while its volume is missing, or another task is its one writer."""
         spec = self.store.spec_of(task)
         for name in () if spec is None else driver_volumes(spec):
             volume = self.store.volumes.of_drivers.named(name)
             if volume is None or volume.step is VolumeStep.DELETING:
                 return True
-            for claim in volume.claims:
-                node = self.store.node(claim.node_id)
-                if (
-                    node
-                    and self._storage.tasks_using(claim.node_name, volume.handle)
-                    and not fits(self.store, task, node)
-                ):
-                    return True
+            users = [
+                one for claim in volume.claims for one in self._storage.tasks_using(claim.node_name, volume.handle)
+            ]
+            records = [self.store.task(one.workload.task_id) for one in users]
+            if any(record is not None and record.is_live and record.id != task.id for record in records):
+                return True
         return False

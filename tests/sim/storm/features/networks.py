@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+import trio
 from attrs import evolve
 
+from swarm.model.changes import Kind
+from swarm.model.events import Event
 from swarm.model.specs import NetworkUse, Port, ServiceSpec
 from swarm.model.states import EndpointMode, PublishMode
 from swarm.testing.faults import Act
@@ -13,10 +16,12 @@ from swarm.testing.sim.machine import SimMachine
 from swarm.testing.tunnels import encrypt, tunnel_faults
 from swarm.wire.messages.control import RotateTunnelKeys
 from swarm.wire.messages.networks import CreateNetwork, RemoveNetworks
+from swarm.wire.messages.node import LeaveCluster
 from tests.sim.storm.features.base import Action, Feature
 from tests.sim.storm.features.containers import is_container
 
 NETWORKS = ("shop_front", "blog_back")
+HANDSHAKE_S = 30.0
 
 
 class Networks(Feature):
@@ -57,7 +62,11 @@ class Networks(Feature):
 
 
 class Tunnels(Feature):
-    """The networks are encrypted. Keys are rotated, and handshakes get lost."""
+    """The networks are encrypted. Keys are rotated, and handshakes get lost.
+
+    That no frame is ever refused holds only while the nodes stay the same: a removal or a restore reaches the two ends of a
+    tunnel at different times. After one of these, frames must be accepted again by the end of the story.
+    """
 
     name = "tunnels"
     requires = ("networks",)
@@ -67,6 +76,32 @@ class Tunnels(Feature):
         on_machine = self.world.on_machine
         self._wire = encrypt(self.world)
         self._add_devices, self.world.on_machine = self.world.on_machine, on_machine
+        self.world.checkers.on_event.append(self._note_removal)
+        self.world.checkers.on_message.append(self._note_leave)
+
+    def _note_removal(self, event: Event) -> None:
+        if event.kind is Kind.NODE and event.after is None:
+            self._check_only_at_end()
+
+    def _note_leave(self, message: object) -> None:
+        if isinstance(message, LeaveCluster):
+            self._check_only_at_end()
+
+    def restored(self) -> None:
+        self._check_only_at_end()
+
+    def _check_only_at_end(self) -> None:
+        self._wire.on_change = lambda: None
+
+    async def check(self) -> None:
+        machines = self._wire.machines.values()
+        with trio.move_on_after(HANDSHAKE_S):
+            while refused := [
+                (one.host, to, why) for one in machines for to in one.used() if (why := one.why_refused(to))
+            ]:
+                await trio.sleep(1.0)
+        if refused:
+            self.world.checkers.fail(f"frames between nodes are still refused: {sorted(refused)}")
 
     def equip(self, machine: SimMachine) -> None:
         self._add_devices(machine)

@@ -16,7 +16,7 @@ class Rebalancing(Feature):
     name = "rebalancing"
 
     def actions(self) -> Sequence[Action]:
-        return (self.rebalance, self.rebalance, self.rebalance, self.toggle_automatic)
+        return (self.rebalance, self.rebalance, self.call_off, self.toggle_automatic)
 
     async def rebalance(self) -> None:
         name = self.pick_service().spec.name if self.draw.one_in(2) else ""
@@ -27,6 +27,10 @@ class Rebalancing(Feature):
         if self.draw.one_in(2):
             await trio.sleep(self.draw.uniform(0.0, 2.0))
             await self.story.ask(CallOffMove(move.task_id, "the operator interrupted it"))
+
+    async def call_off(self) -> None:
+        """Call off the move of any task, as a late Ctrl-C does. Most tasks are not moving."""
+        await self.story.ask(CallOffMove(self.draw.pick(list(self.store.tasks())).id, "the operator interrupted it"))
 
     async def toggle_automatic(self) -> None:
         cluster = await self.story.ask(GetCluster())

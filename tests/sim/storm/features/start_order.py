@@ -22,6 +22,8 @@ class StartOrder(Feature):
     name = "start-order"
 
     def before_boot(self) -> None:
+        self._released: set[str] = set()
+        """Tasks that were allowed to start. A restored backup may say that they still wait."""
         self.world.checkers.on_event.append(self._check_start)
 
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
@@ -68,5 +70,10 @@ class StartOrder(Feature):
 
     def _check_start(self, event: Event) -> None:
         task = event.after
-        if isinstance(task, Task) and task.waits_for and TaskState.READY < task.status.state <= TaskState.COMPLETE:
+        if not isinstance(task, Task) or task.id in self._released:
+            return
+        if not task.waits_for:
+            if isinstance(event.before, Task) and event.before.waits_for:
+                self._released.add(task.id)
+        elif TaskState.READY < task.status.state <= TaskState.COMPLETE:
             self.world.checkers.fail(f"task {task.id} started while it waits for {task.waits_for}")

@@ -1,0 +1,123 @@
+"""The random stories cover every write request that an operator can send, and each seed selects its features reproducibly.
+
+A new request has to be classified here. If it writes, a feature in `storm/features` has to send it.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Mapping
+from typing import Final
+
+import pytest
+
+import swarm.wire.messages.all  # noqa: F401  # declares every message
+from swarm.ca.identity import PeerRole
+from swarm.testing.faults import FAULTS
+from swarm.testing.world import World, run_world
+from swarm.wire.registry import by_class, declared
+from tests.sim.runner import Setting
+from tests.sim.storm import files, locking, storm
+from tests.sim.storm.features.catalog import ALL, FEATURES, NONE, RANDOM, select_features
+from tests.sim.storm.storm import Storm
+
+WRITES: Final = frozenset("""
+    ca.join control.cluster.update control.node.fence control.node.remove control.node.rotate_keys control.node.update
+    control.run.start control.service.create control.service.remove control.service.rollback control.service.update
+    control.token control.unlock_key drills.start driver-volumes.create driver-volumes.update exec.run
+    files.create files.remove files.update images.offer images.prune images.prune_all images.remove images.renew_login
+    images.spread networks.create networks.remove node.leave node.stop node.unlock
+    people.login people.remove people.renew people.write rebalancer.begin rebalancer.call_off root.rotate
+    token.create token.remove volumes.copies volumes.move volumes.promote volumes.prune volumes.remove volumes.update
+""".split())  # noqa: SIM905  # fmt: skip
+"""Requests that can change the cluster or a machine, at least with some arguments."""
+READS: Final = frozenset("""
+    ca.root control.backup control.cluster.get control.cluster.watch control.events control.foresee control.logs control.names
+    control.node.get control.node.list control.node.progress control.service.get control.service.history control.service.list
+    control.service.progress control.service.why control.task.get control.task.list doctor.examine drills.report
+    examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.origin images.resolve
+    networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
+    token.list volumes.get volumes.list volumes.list_directories agent.check_leave
+""".split())  # noqa: SIM905  # fmt: skip
+NOT_COMMANDS: Final[Mapping[str, str]] = {
+    "ca.renew_expired": "only daemons send it; it is open to all because their certificate has expired",
+    "docker.connect": "it opens a tunnel to the Docker API, which sends the requests above",
+}
+SEEDS: Final = [str(number) for number in range(1, 41)]
+"""The test stops as soon as all writes were sent. The rest is a reserve, since any change to the product changes the stories."""
+
+
+def test_every_operator_request_is_classified_once() -> None:
+    tags = [
+        one.tag
+        for one in declared()
+        if one.roles & {PeerRole.LOCAL, PeerRole.PERSON} and one.cls.__module__.startswith("swarm.")
+    ]
+    assert sorted([*WRITES, *READS, *NOT_COMMANDS]) == tags
+
+
+def test_every_write_request_is_sent_by_a_random_story(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The same stories with busier operators and fewer kinds of faults, so that a few seeds reach the rare commands.
+    monkeypatch.setattr(storm, "ACTIONS_S", 0.4)
+    monkeypatch.setattr(files, "CHANGES_S", 2.0)
+    monkeypatch.setattr(locking, "STORIES", 1)
+    monkeypatch.setattr(storm, "FAULTS", {name: FAULTS[name] for name in ("leave", "power")})
+    unsent = {tag for tag in WRITES if "volumes" in FEATURES or not tag.startswith("volumes.")}
+
+    def note(message: object) -> None:
+        if (declaration := by_class(type(message))) is not None:
+            unsent.discard(declaration.tag)
+
+    async def story(world: World) -> None:
+        world.checkers.on_message.append(note)
+        await Storm(1, 2, 0.5, ALL, is_brief=True)(world)
+
+    for seed in SEEDS:
+        outcome = run_world(seed, story)
+        assert outcome.violations == [], f"seed {seed}"
+        if "manager unlocked" in outcome.probes:  # a locked daemon answers it before any actor runs
+            unsent.discard("node.unlock")
+        if not unsent:
+            return
+    pytest.fail(f"no story sends {sorted(unsent)}: add an action to a feature in tests/sim/storm/features")
+
+
+def test_required_features_are_enabled_and_come_first() -> None:
+    assert select_features("tunnels", "1") == ["containers", "networks", "tunnels"]
+    for name, feature in FEATURES.items():
+        assert set(feature.requires) <= set(select_features(name, "1")[:-1])
+
+
+def test_seeds_enable_different_features() -> None:
+    subsets = [select_features(RANDOM, seed) for seed in SEEDS]
+    assert len({tuple(subset) for subset in subsets}) > len(SEEDS) / 2
+    assert {name for subset in subsets for name in subset} == set(FEATURES)
+    assert select_features(NONE, "1") == []
+
+
+def test_unknown_feature_is_refused() -> None:
+    with pytest.raises(ValueError, match="unknown feature 'volums'"):
+        select_features("images,volums", "1")
+
+
+def test_naming_the_drawn_features_replays_the_story() -> None:
+    named = ",".join(select_features(RANDOM, "twin"))
+    first, second = (Setting(1, 1, 0.25, features=choice, is_brief=True).run("twin") for choice in (RANDOM, named))
+    assert first.violations == []
+    assert first.hash == second.hash
+
+
+def test_story_does_not_depend_on_the_order_of_sets() -> None:
+    """Python seeds its string hashes anew in each process. The tunnel actor once chose a peer's keys by that order."""
+    options = (
+        "272 --nodes 1,2 --minutes 0.25 --brief --features tunnels,stacks,autoscaling,csi,drills,fencing,inspection"
+    )
+    command = [sys.executable, "-m", "tests.sim", *options.split()]
+    runs = [
+        subprocess.run(command, env={**os.environ, "PYTHONHASHSEED": seed}, capture_output=True, text=True, check=True)
+        for seed in ("1", "2")
+    ]
+    first, second = (run.stdout.partition("schedule hash ")[2] for run in runs)
+    assert first and first == second
