@@ -9,6 +9,10 @@ from typing import Any
 
 import pytest
 
+from swarm.model.volume_markers import DirectoryRole
+from swarm.plan.volumes.node_rules import decode_marker
+from swarm.ports.storage.volume_procedures import marker_name
+from swarm.ports.storage.volume_storage import DATA
 from swarm.testing.daemons import local_cluster, wait_until
 from tests.executors.docker.machines import machines
 from tests.integration.test_networks import IMAGE, Spread
@@ -44,4 +48,7 @@ def test_a_drain_takes_the_data_along(image_builder: Callable[[Any], str]) -> No
         wait_until(lambda: (arrived / "log").read_text().count("started") == 2, "it has begun on w")
         assert (arrived / "log").read_text().split() == ["started", "stopped", "started"]
         assert (arrived / "table").read_bytes() == table
+        old, new = (decode_marker(place(name).with_name(marker_name(DATA)).read_text()) for name in ("m", "w"))
+        assert (old.marker.role, new.marker.role) == (DirectoryRole.SUPERSEDED, DirectoryRole.PRIMARY)
+        assert old.marker.successor == new.token
         wait_until(lambda: [it for it in arrived.parent.iterdir() if it.is_dir()] == [arrived], "nothing else is left")

@@ -149,9 +149,12 @@ class DiskVolumeStorage:
         return self._find_folder(volume) / name
 
     def list_names(self, volume: str) -> set[str]:
+        with os.scandir(self._find_folder(volume)) as entries:
+            is_link = {entry.name: entry.is_symlink() for entry in entries}
+        if not is_link.get(DATA):
+            return set(is_link)
         linked = {DATA, INCOMING, REPLACED}
-        names = set(os.listdir(self._find_folder(volume))) - linked
-        return names | {name for name in linked if self._path(volume, name).is_dir()}
+        return (is_link.keys() - linked) | {name for name in linked if self._path(volume, name).is_dir()}
 
     def read_note(self, volume: str, name: str) -> Note | None:
         try:
