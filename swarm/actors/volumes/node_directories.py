@@ -140,8 +140,13 @@ class NodeDirectories:
         if not volumes:
             return
         try:
-            if is_starting and await self._is_running(workload, volumes[0]):
+            users = await self._run(lambda storage: storage.list_users(volumes[0])) if is_starting else []
+            if any(workload.task_id in name for name in users):
                 return  # the daemon has restarted, and only has to find the container again
+            # The managers cannot wait for a task that started after the backup from which they were restored.
+            slot = workload.name.removesuffix(workload.task_id)
+            if workload.spec.at_most_one and (earlier := [name for name in users if name.startswith(slot)]):
+                raise NotAdmitted(f"waiting for {earlier[0]} to stop, which still uses volume {volumes[0]}")
             if not self._is_known_to_leader():
                 await self.report()
             for _ in range(ADMISSIONS_MAX):
@@ -155,10 +160,6 @@ class NodeDirectories:
         except SwarmError as error:
             raise NotAdmitted(f"waiting to verify volume {', '.join(volumes)}: {error.text}") from None
         raise NotAdmitted(f"waiting for volume {', '.join(volumes)} to become the primary on this node")
-
-    async def _is_running(self, workload: Workload, volume: str) -> bool:
-        users = await self._run(lambda storage: storage.list_users(volume))
-        return any(workload.task_id in name for name in users)
 
     async def _ask_admission(self, workload: Workload, volumes: tuple[str, ...], *, is_starting: bool) -> Admission:
         async with self._sending:

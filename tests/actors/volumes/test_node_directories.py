@@ -177,6 +177,17 @@ async def test_gate_waits_for_a_reason_a_leader_or_the_engine(node: Node, autoju
     )
 
 
+async def test_gate_waits_for_an_unknown_task_of_the_same_at_most_one_slot(
+    node: Node, autojump_clock: MockClock
+) -> None:
+    exclusive = evolve(TASK, spec=evolve(SPEC, at_most_one=True))
+    node.users, node.admissions = ["db.1.newer"], [api.Admission()]
+    with pytest.raises(NotAdmitted, match=r"waiting for db\.1\.newer to stop"):
+        await node.directories.admit(exclusive, is_starting=True)
+    node.users = ["db.11.other", "dump.1.other"]
+    await node.directories.admit(exclusive, is_starting=True)
+
+
 async def test_gate_refuses_only_marked_leftovers_under_an_older_leader(node: Node, autojump_clock: MockClock) -> None:
     node.refusal = ErrorCode.INVALID
     node.create_volume("data", {})
