@@ -22,6 +22,7 @@ from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.volumes.directories import node_of, store_volume
+from swarm.plan.volumes.explain import find_departure_problem
 from swarm.plan.volumes.failover import fail_over_to
 from swarm.plan.volumes.groups import group_of, services_using
 from swarm.plan.volumes.migration import cancel_move, check_source, find_colocated, start_move
@@ -58,7 +59,7 @@ def volume_view(view: StoreView, volume: Volume) -> VolumeView:
     if volume.move is not None:
         step = volume.move.step.value if not volume.move.error else f"{volume.move.step.value}, {volume.move.error}"
         move = f"to {node_name(view, volume.move.target)}: {step}"
-    problem = find_problem(view, volume) or Problem("")
+    problem = find_problem(view, volume) or find_departure_problem(view, volume) or Problem("")
     return VolumeView(
         volume, tuple(homes), tuple(services), move, trouble(view, volume), None, problem.text, problem.remedy
     )

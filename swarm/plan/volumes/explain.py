@@ -15,8 +15,10 @@ from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.directories import node_of
 from swarm.plan.volumes.failover import is_too_old, lost_home, newest
 from swarm.plan.volumes.groups import group_of
-from swarm.plan.volumes.placement import find_blocking_problem
+from swarm.plan.volumes.placement import find_blocking_problem, find_usable_homes
+from swarm.plan.volumes.readiness import Problem, advise_promotion
 from swarm.plan.volumes.replication import common_copies, rule_of
+from swarm.plan.wording import listed
 
 
 @frozen
@@ -40,6 +42,20 @@ def loss_of(view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slo
         if lost_home(view, volume) is not None:
             return _loss(view, volume, now)
     return None
+
+
+def find_departure_problem(view: StoreView, volume: Volume) -> Problem | None:
+    """Return the problem of a volume whose data is only on nodes that have left the cluster; None if it has another."""
+    homes = find_usable_homes(view, volume)
+    if not homes or volume.copies.recovery is not None or any(node_of(view, home) is not None for home in homes):
+        return None
+    where = listed([home.hostname or home.node_id for home in homes])
+    text, group = f"volume {volume.name} is on {where}, which left the cluster", group_of(view, volume)
+    given_up = [home for one in group if (home := lost_home(view, one)) is not None and home.is_given_up]
+    if len(given_up) == len(group) and newest(view, group) is not None:
+        return Problem(text)  # it fails over as soon as a task needs it
+    empty = f"`swarm volume promote {volume.name} NODE --empty` starts without data"
+    return Problem(text, f"join that machine again with its disk; or {advise_promotion(volume.name)}; {empty}")
 
 
 def _loss(view: StoreView, volume: Volume, now: Instant) -> Loss:

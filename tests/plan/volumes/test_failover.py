@@ -12,7 +12,7 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
-from swarm.plan.volumes.explain import Loss, loss_of, span
+from swarm.plan.volumes.explain import Loss, find_departure_problem, loss_of, span
 from swarm.plan.volumes.failover import apply_failover_report, fail_over_to, given_up, only_on, set_aside
 from swarm.plan.volumes.replication_planner import CopiesPlanner
 from tests.plan.volumes.replication_world import CopyingWorld, copying
@@ -163,6 +163,8 @@ def test_only_a_node_removed_by_force_gives_its_data_up(by_force: bool) -> None:
     if by_force:
         world.commit_all(given_up(world.store, node))
     world.remove_node(home)
+    problem = find_departure_problem(world.store, world.volume())
+    assert problem is not None and ("swarm volume promote data" in problem.remedy) is not by_force
     world.go_on()
     assert world.where() == ([other] if by_force else [])
     if not by_force:
