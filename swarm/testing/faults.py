@@ -13,6 +13,7 @@ Each fault breaks something, waits, and repairs it. `heal` repairs what cancelle
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import TypeAlias
 
 import trio
@@ -21,7 +22,7 @@ from swarm.executors.base import Exit
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim_node import SimNode
 from swarm.testing.world import World
-from swarm.wire.messages.control import RemoveNode
+from swarm.wire.messages.control import FenceNode, RemoveNode
 
 Act: TypeAlias = Callable[[World], Awaitable[None]]
 """A fault, or an operator's action."""
@@ -147,6 +148,9 @@ async def remove(world: World, node_id: str) -> None:
             await world.ask(manager(world), RemoveNode(node_id, force=True))
         except SwarmError as error:
             world.checkers.probe(f"removal {error.code.value}")
+            if "have no lease" in error.text and not world.running().get(node_id):
+                with suppress(SwarmError):  # as the hint says
+                    await world.ask(manager(world), FenceNode(node_id))
             await trio.sleep(1.0)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from swarm.testing.sim.machine import Level
 from swarm.testing.world import Outcome
 from tests.sim.plants import plants
-from tests.sim.runner import Progress, Setting, run_seeds
+from tests.sim.runner import GENERAL, VOLUMES, Progress, Setting, run_seeds
 from tests.sim.storm.features.catalog import FEATURES, NONE, RANDOM, select_features
 
 
@@ -42,8 +42,9 @@ def setting_of(arguments: argparse.Namespace) -> Setting:
     """Return the setting that the command line asks for."""
     features = arguments.features or (NONE if arguments.plant else RANDOM)
     return Setting(
-        *arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle, features, arguments.brief
-    )
+        *arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle, features, arguments.brief,
+        arguments.story,
+    )  # fmt: skip
 
 
 def parse(words: Sequence[str]) -> argparse.Namespace:
@@ -75,6 +76,12 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         help=f"random (a subset for each seed; the default), none (the default with --plant), all, {', '.join(FEATURES)}",
     )
     parser.add_argument("--brief", action="store_true", help="cheaper stories, which end once the cluster has healed")
+    parser.add_argument(
+        "--story",
+        choices=(GENERAL, VOLUMES),
+        default=GENERAL,
+        help="general (default), or volumes: dense and cheap stories about local volumes, with fixed features",
+    )
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")
     parser.add_argument(
         "--plant",

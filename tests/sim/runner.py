@@ -26,7 +26,10 @@ from swarm.testing.sim.machine import Level
 from swarm.testing.world import Outcome, World, run_world
 from tests.sim.storm.features.catalog import NONE, select_features
 from tests.sim.storm.storm import Storm
+from tests.sim.storm.volume_storm import VolumeStorm
 
+GENERAL, VOLUMES = "general", "volumes"
+"""The kinds of random stories."""
 TWICE_ONE_IN = 20
 """One seed in so many is run twice; both runs must have the same hash."""
 LIFE_SIGN_S = 10.0
@@ -45,6 +48,7 @@ class Setting:
     idle: bool = False
     features: str = NONE
     is_brief: bool = False
+    story: str = GENERAL
 
     async def rest(self, world: World) -> None:
         """A story in which nothing happens."""
@@ -58,6 +62,8 @@ class Setting:
         """One seed's story, or its first seconds: a random one, unless another is given or nothing is to happen."""
         if self.idle:
             story = self.rest
+        if story is None and self.story == VOLUMES:
+            story = VolumeStorm(self.managers, self.workers, self.minutes)
         whole = story or Storm(self.managers, self.workers, self.minutes, self.features, self.is_brief)
 
         async def part(world: World) -> None:
@@ -81,7 +87,12 @@ class Setting:
         """The command that tells a seed's story again."""
         nodes = f"{self.managers},{self.workers}"
         command = f"python -m tests.sim {shlex.quote(seed)} --nodes {nodes} --minutes {self.minutes:g}"
-        command += " --idle" if self.idle else f" --features {','.join(select_features(self.features, seed)) or NONE}"
+        if self.idle:
+            command += " --idle"
+        elif self.story == GENERAL:
+            command += f" --features {','.join(select_features(self.features, seed)) or NONE}"
+        else:
+            command += f" --story {self.story}"
         command += " --brief" if self.is_brief else ""
         return command if self.level == Level.FRAMES.value else f"{command} --level {self.level}"
 

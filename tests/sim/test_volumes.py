@@ -6,6 +6,12 @@ import pytest
 
 from tests.sim.plants.volumes import cut_off, databases, drained
 from tests.sim.plots import holds
+from tests.sim.runner import VOLUMES, Setting
+
+
+@pytest.mark.parametrize("seed", ["1", "2", "3"])
+def test_random_volume_story_keeps_every_acknowledged_write(seed: str) -> None:
+    assert Setting(1, 3, 1.0, story=VOLUMES).checked(seed, twice=seed == "1").violations == []
 
 
 @pytest.mark.parametrize("seed", ["1", "2", "3"])

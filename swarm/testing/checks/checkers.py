@@ -13,7 +13,7 @@ from math import inf
 from typing import Any, TypeAlias
 
 import trio
-from attrs import Factory, define, field
+from attrs import Factory, define, evolve, field
 
 from swarm.actors.raft.messages import ApplyEntries, InstallSnapshot
 from swarm.actors.raft.waiting import never_committed
@@ -24,9 +24,9 @@ from swarm.model.changes import Group, Kind
 from swarm.model.codec.changes import decode_groups
 from swarm.model.events import Event
 from swarm.model.ids import TaskId, Version
-from swarm.model.objects import Cluster, Node, StoreObject, Task
+from swarm.model.objects import Cluster, Node, StoreObject, Task, Volume
 from swarm.model.specs import ClusterSettings, ReplicatedJob
-from swarm.model.states import NodeState, Role, TaskState
+from swarm.model.states import NodeState, Role, TaskState, VolumeReport
 from swarm.model.store.store import Store, kind_of
 from swarm.plan.nodes.liveness import GRACE_PERIODS, JITTER_SHARE_MAX
 from swarm.raft.messages import RaftSnapshot
@@ -327,7 +327,7 @@ class Checkers:
             if isinstance(one, Cluster) or (isinstance(one, Task) and one.node_id in managers):
                 continue
             wanted = None if one.id in managers else one
-            if now.get(key) != wanted:
+            if _drop_distrusted(now.get(key)) != _drop_distrusted(wanted):
                 self.fail(f"restored: {key} differs: {now.get(key)!r} instead of {wanted!r}")
         for node in self.store.nodes():
             self.senders.see(Event(Kind.NODE, None, node))
@@ -350,6 +350,15 @@ class Checkers:
                 else:
                     objects[kind_of(one), one.id] = one
         return objects
+
+
+def _drop_distrusted(one: StoreObject | None) -> object:
+    """Return an object without what a restore resets, because nodes may know better where volume data is."""
+    if isinstance(one, Node):
+        return evolve(one, version=Version(0), volume_report=VolumeReport.NONE)
+    if isinstance(one, Volume):
+        return None if one.is_unlisted else (one.nodes, one.copies.rule, one.copies.kept)
+    return one
 
 
 def _by_key(objects: Iterable[StoreObject]) -> Objects:

@@ -115,6 +115,8 @@ class SimMachine:
     """The drivers of volumes, for one life of the daemon."""
     volumes: Callable[[Any], VolumeAccess] | None = None
     """The engine's local volumes, for one life of the daemon. Without them, the node starts tasks unchecked."""
+    on_power_off: Callable[[], None] = field(default=lambda: None, kw_only=True)
+    """Called after its tasks have ended by a power loss."""
 
     @property
     def address(self) -> str:
@@ -154,6 +156,7 @@ class SimMachine:
     def power_off(self) -> None:
         """End all tasks, and lose what only the kernel knows."""
         self.tasks.power_off()
+        self.on_power_off()
         if self.tunnels is not None:
             self.tunnels.power_off()
 

@@ -19,6 +19,7 @@ from tests.sim.storm.features.schedules import Schedules
 from tests.sim.storm.features.stacks import Stacks
 from tests.sim.storm.features.start_order import StartOrder
 from tests.sim.storm.features.users import Users
+from tests.sim.storm.features.volumes import Copies, Volumes
 
 FEATURES: dict[str, type[Feature]] = {
     feature.name: feature
@@ -34,6 +35,8 @@ FEATURES: dict[str, type[Feature]] = {
         Autoscaling,
         AtMostOne,
         Csi,
+        Volumes,
+        Copies,
         Rollbacks,
         Rebalancing,
         Drills,

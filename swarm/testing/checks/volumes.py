@@ -1,0 +1,527 @@
+"""Checks that local volumes keep their data. `testing/volumes.py` reports what happens on the machines.
+
+    1. A task starts on exactly the writes that were acknowledged before, unless an operator has permitted a loss.
+    2. Every acknowledged write is flushed on some disk, unless that disk was destroyed or an operator deleted it.
+    3. The tasks of a slot with `--at-most-one` never write at the same time, and no automatic failover leaves a writer behind.
+
+This is an oracle: it compares the content of directories, and never reads a marker or a generation. From the store it takes only
+what operators have declared, the states of nodes and, after a restore, which nodes the backup names.
+
+A service with several replicas may begin separate data under one volume name on each node. So the history of a name consists of
+branches. A branch that began empty while the service grew is secondary: a single replica must return to the original.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from enum import StrEnum
+from itertools import count
+from math import inf
+
+import trio
+from attrs import define, field
+
+from swarm.model.copies import OnLoss
+from swarm.model.events import Event
+from swarm.model.ids import NodeId, ServiceId, TaskId
+from swarm.model.objects import Node, Service, Task, Volume
+from swarm.model.specs import EXTERNAL, ContainerSpec, Mount, Replicated, ServiceSpec
+from swarm.model.states import MountType, NodeState, TaskState
+from swarm.model.store.store import Store
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.testing.checks.checkers import Checkers
+from swarm.testing.sim.volume_disk import NO_WRITES, Tree, VolumeDisk, Writes
+from swarm.testing.tasks import SimulatedTask
+from swarm.wire.messages.control import RemoveNode
+
+SLOT = "{{.Task.Slot}}"
+"""The only placeholder that the checker expands in the name of a volume."""
+DECISION_S = 5.0
+"""Longest time between a planner's look at the store and the commit of its decision."""
+LATE_REQUEST_S = 60.0
+"""How long after its caller gave up a request may still be committed."""
+REFUSALS = frozenset({ErrorCode.INVALID, ErrorCode.NOT_FOUND, ErrorCode.PRECONDITION, ErrorCode.DENIED})
+"""Errors that prove that a request had no effect."""
+
+
+class Loss(StrEnum):
+    """The ways in which an operator can accept older or empty data."""
+
+    FENCE = "node fence"
+    REMOVE_NODE = "node rm --force"
+    AUTOMATIC = "--on-loss copy"
+    PROMOTE = "volume promote"
+    MOVE_TO_REPLICA = "volume move from a node that has left"
+    HOME = "volume update --home"
+    REMOVE_VOLUME = "volume rm"
+
+
+@define(eq=False)
+class Branch:
+    """A sequence of acknowledged writes, each made by a task that saw all earlier ones."""
+
+    writes: Writes
+    origin_index: int
+    """The store's version when its first ancestor began on an empty directory."""
+    is_secondary: bool = False
+    is_original: bool = False
+    """A service has run on it with a single replica."""
+
+
+@define(eq=False)
+class Permit:
+    """An announced loss: a task may start on content that `allows` accepts."""
+
+    loss: Loss
+    allows: Callable[[Writes], bool]
+    settled_at: float
+    """Tasks that are placed after this time reflect the announcement. Once one has started, the permit is void."""
+    disk: VolumeDisk | None = None
+    """The disk with the directory that an operator has chosen."""
+    is_used: bool = False
+    """A task has started on that directory."""
+
+
+@define(eq=False)
+class Restore:
+    """What a restored backup knows of a volume."""
+
+    at: float
+    is_known: bool
+    holders: frozenset[NodeId]
+    """The nodes with its primary and its replicas."""
+    has_switched: bool
+    """A loss was accepted after the backup, so the primary that the backup names may never have learned of its successor."""
+
+
+@define(eq=False)
+class History:
+    """Everything that has happened to one volume name."""
+
+    name: str
+    branches: list[Branch] = field(factory=list)
+    snapshots: dict[Writes, float] = field(factory=dict)
+    """The content of each snapshot, and the last time at which one was taken with it."""
+    permits: list[Permit] = field(factory=list)
+    services: set[ServiceId] = field(factory=set)
+    """Every service that has named it."""
+    emptied: list[VolumeDisk] = field(factory=list)
+    """Disks that have lost the current data since the last start, by their destruction or `docker volume rm`."""
+    listed_at: float = -inf
+    """When the store last began to know a node of the volume."""
+    switched_index: int = 0
+    """The store's version when a loss was last announced or took effect."""
+    restore: Restore | None = None
+    """Set from a restore until the next start."""
+    may_conflict: bool = False
+    """A restored cluster may have continued the volume in ignorance of other data, which can turn up at any time."""
+
+    def is_current(self, writes: Writes) -> bool:
+        """Return whether some task may start on this content."""
+        return any(writes == one.writes for one in self.branches) or any(one.allows(writes) for one in self.permits)
+
+    def is_held_by(self, disk: VolumeDisk) -> bool:
+        """Return whether the disk has the current data where tasks mount it, is meant to, or had it until it was deleted."""
+        if disk in self.emptied or any(one.disk is disk for one in self.permits):
+            return True
+        tree = disk.mounted(self.name)
+        return tree is not None and self.is_current(tree.writes)
+
+
+@define(eq=False)
+class Writer:
+    """A task's mount of one volume. Like a bind mount, it follows the directory when that is renamed."""
+
+    task: SimulatedTask
+    disk: VolumeDisk
+    volume: str
+    tree: Tree
+    branch: Branch
+
+
+def mounted_names(spec: ServiceSpec, slot: int) -> list[str]:
+    """Return the names of the engine volumes that a task of this slot mounts."""
+    runtime = spec.task.runtime
+    mounts = runtime.mounts if isinstance(runtime, ContainerSpec) else ()
+    return [one.source.replace(SLOT, str(slot)) for one in mounts if one.type is MountType.VOLUME and one.source]
+
+
+class VolumeRules:
+    """The oracle for all volumes of a world."""
+
+    def __init__(self, checkers: Checkers, disk_of: Callable[[NodeId], VolumeDisk | None]) -> None:
+        self._checkers = checkers
+        self._disk_of = disk_of
+        self.histories: dict[str, History] = {}
+        self.disks: list[VolumeDisk] = []
+        """All disks that have not been destroyed."""
+        self.clock_error_s = 0.0
+        """The largest difference between any two wall clocks so far, by which the product may misjudge an age."""
+        self._writers: list[Writer] = []
+        self._numbers = count(1)
+        self._owed: dict[int, str] = {}
+        """Acknowledged writes that must be on some disk, with their volumes."""
+        self._doomed: set[int] = set()
+        """Writes whose primary was destroyed while a deletion that relies on it was under way."""
+        self._condemned: list[Tree] = []
+        """Directories that an operator has asked to delete."""
+        self._placed_at: dict[TaskId, float] = {}
+        self._scaled_until: dict[ServiceId, float] = {}
+        """When each service last had several replicas; infinity while it has."""
+        self._absent_at: dict[NodeId, float] = {}
+        """When each node was last DOWN."""
+        self._forced: set[str] = set()
+        """Nodes that an operator has asked to remove by force."""
+        checkers.on_event.append(self._see_event)
+        checkers.on_message.append(self._see_message)
+        checkers.on_restore.append(self._see_restore)
+
+    @property
+    def _store(self) -> Store:
+        return self._checkers.store
+
+    def history(self, name: str) -> History:
+        """Return the history of a volume name, which may be empty."""
+        if name not in self.histories:
+            self.histories[name] = History(name)
+        return self.histories[name]
+
+    def writers(self) -> list[Writer]:
+        """Return the mounts of all running tasks."""
+        self._writers = [writer for writer in self._writers if writer.task.is_running]
+        return self._writers
+
+    # --- tasks -----------------------------------------------------------------------------------------------------
+    def write(self, writer: Writer) -> None:
+        """Let a task append one write, flush it and acknowledge it."""
+        number = next(self._numbers)
+        writer.disk.append(writer.tree, number)
+        writer.branch.writes |= {number}
+        self._owed[number] = writer.volume
+
+    def start(self, task: SimulatedTask, disk: VolumeDisk, name: str, tree: Tree) -> None:
+        """Check a task that starts on `tree`, and let it write."""
+        history, work = self.history(name), task.workload
+        mount = self._find_mount(work.spec, work.slot, name)
+        if EXTERNAL in mount.options and not self._is_listed_since(name, self._placed_at.get(work.task_id, -inf)):
+            return  # The cluster does not manage an external volume whose place it does not know.
+        others = [writer for writer in self.writers() if writer.volume == name]
+        for other in others:
+            if other.tree is not tree:
+                self.write(other)  # it can at any moment, so a fork must not go unnoticed between two ticks
+            theirs = other.task.workload
+            # A task that started before the flag was set has no lease, so it keeps running on a lost node.
+            is_exclusive = work.spec.at_most_one and (theirs.spec.at_most_one or other.disk is disk)
+            if is_exclusive and (theirs.service_id, theirs.slot) == (work.service_id, work.slot):
+                self._checkers.fail(f"{work.name} and {theirs.name} both write to volume {name} despite --at-most-one")
+        placed_at = self._placed_at.get(work.task_id, -inf)
+        is_scaled = SLOT not in mount.source and any(
+            self._scaled_until.get(id, -inf) >= placed_at - DECISION_S for id in history.services
+        )
+        branch = self._continue_branch(history, tree.writes, is_scaled) or self._switch_branch(
+            history, tree.writes, [other for other in others if other.tree is not tree]
+        )
+        if branch is None:
+            self._checkers.fail(f"{work.name} starts on {disk.host} with {self._describe(history, tree.writes)}")
+            return
+        for permit in history.permits:
+            permit.is_used |= permit.disk is disk and permit.allows(tree.writes)
+        if not branch.is_secondary:
+            self._settle(history, branch, placed_at, is_scaled)
+        self._writers.append(Writer(task, disk, name, tree, branch))
+        self.write(self._writers[-1])
+
+    @staticmethod
+    def _find_mount(spec: ServiceSpec, slot: int, name: str) -> Mount:
+        assert isinstance(spec.task.runtime, ContainerSpec), "only containers mount volumes"
+        return next(one for one in spec.task.runtime.mounts if one.source.replace(SLOT, str(slot)) == name)
+
+    def _is_listed_since(self, name: str, time: float) -> bool:
+        volume = self._store.volumes.named(name)
+        return volume is not None and bool(volume.homes) and self.history(name).listed_at < time
+
+    def _continue_branch(self, history: History, writes: Writes, is_scaled: bool) -> Branch | None:
+        """Return the branch that a task on this content continues or begins without any loss."""
+        for branch in history.branches:
+            if branch.writes == writes and (is_scaled or not branch.is_secondary):
+                return branch
+        if writes or (history.branches and not is_scaled):
+            return None
+        is_permitted = any(permit.allows(writes) for permit in history.permits)
+        if is_permitted:
+            for branch in history.branches:
+                branch.is_original = branch.is_secondary = False  # either may be meant to replace the other
+        is_secondary = any(one.is_original for one in history.branches)
+        history.branches.append(Branch(NO_WRITES, self._store.version, is_secondary))
+        return history.branches[-1]
+
+    def _switch_branch(self, history: History, writes: Writes, running: list[Writer]) -> Branch | None:
+        """Return a new branch that replaces the current data, or None if nothing permits that."""
+        permits = [permit for permit in history.permits if permit.allows(writes)]
+        if permits:
+            is_automatic = all(permit.loss is Loss.AUTOMATIC for permit in permits)
+            for other in running if is_automatic else ():
+                if other.branch in history.branches and not other.branch.is_secondary:
+                    who = other.task.workload.name
+                    self._checkers.fail(f"volume {history.name} failed over by itself while {who} still writes to it")
+            self._checkers.probe(f"loss by {permits[-1].loss}")
+        elif exception := self._find_exception(history):
+            self._checkers.probe(f"loss by exception: {exception}")
+            history.may_conflict = True
+        else:
+            return None
+        related = [one for one in history.branches if not one.writes.isdisjoint(writes)]
+        history.branches = [one for one in history.branches if one not in related]
+        for other_branch in history.branches:
+            other_branch.is_secondary, other_branch.is_original = True, False
+        history.branches.append(Branch(writes, related[0].origin_index if related else self._store.version))
+        history.switched_index = self._store.version
+        return history.branches[-1]
+
+    def _settle(self, history: History, branch: Branch, placed_at: float, is_scaled: bool) -> None:
+        """Record that the volume is in use again, which ends the announcements and incidents before."""
+        if not is_scaled:
+            for other in history.branches:
+                other.is_original, other.is_secondary = other is branch, other is not branch
+        if sum(not one.is_secondary for one in history.branches) > 1:
+            return  # they may concern one of the other branches
+        history.permits = [permit for permit in history.permits if permit.settled_at >= placed_at]
+        history.emptied.clear()
+        if history.restore is not None and history.restore.at < placed_at:
+            history.restore = None
+        self._permit_automatic_failovers()
+
+    def _find_exception(self, history: History) -> str:
+        """Return the documented exception under which a restored cluster may miss newer data; empty if none applies."""
+        restore = history.restore
+        if restore is None:
+            return ""
+        if not restore.is_known:
+            return "the backup does not know the volume"
+        newest = [branch.writes for branch in history.branches if not branch.is_secondary]
+        for node in self._store.nodes():
+            disk = self._disk_of(node.id)
+            tree = None if disk is None else disk.mounted(history.name)
+            has_newest = tree is not None and tree.writes in newest
+            if has_newest and (node.id in restore.holders or self._absent_at.get(node.id, -inf) < restore.at):
+                return ""
+        return "the newer data is on an absent node that the backup does not name" if restore.has_switched else ""
+
+    def _describe(self, history: History, writes: Writes) -> str:
+        branch = next((one for one in history.branches if not one.is_secondary), Branch(NO_WRITES, 0))
+        found = (
+            f"{len(writes & branch.writes)} of the {len(branch.writes)} acknowledged writes of volume {history.name}"
+        )
+        foreign = f", and {len(writes - branch.writes)} others" if writes - branch.writes else ""
+        announced = ", ".join(sorted({permit.loss for permit in history.permits})) or "none"
+        return f"{found}{foreign} (announced losses: {announced})"
+
+    # --- disks -----------------------------------------------------------------------------------------------------
+    def record_snapshot(self, name: str, writes: Writes) -> None:
+        """Note the content of a volume at the instant of a snapshot."""
+        self.history(name).snapshots[writes] = trio.current_time()
+
+    def check_durability(self, cause: str) -> None:
+        """Check that every acknowledged write is still flushed somewhere, after `cause` has removed data."""
+        for number in sorted(self._find_lost()):
+            name = self._owed.pop(number)
+            if number not in self._doomed and not any(number in tree.writes for tree in self._condemned):
+                self._checkers.fail(f"an acknowledged write to volume {name} is on no disk any more after {cause}")
+                return
+
+    def _find_lost(self) -> set[int]:
+        return set(self._owed).difference(*[tree.flushed for disk in self.disks for tree in disk.complete_trees()])
+
+    @contextmanager
+    def destroying(self, disk: VolumeDisk) -> Iterator[None]:
+        """Excuse the loss of what the block removes from a disk: the hardware fails, or an operator deletes a volume."""
+        held = [history for history in self.histories.values() if history.is_held_by(disk)]
+        before = {history.name: disk.mounted(history.name) for history in held}
+        yield
+        for history in held:
+            if disk not in self.disks or disk.mounted(history.name) is not before[history.name]:
+                history.emptied.append(disk)
+                self._doomed.update(() if (tree := before[history.name]) is None else self._at_risk(tree))
+        for number in self._find_lost():
+            del self._owed[number]
+
+    def _at_risk(self, tree: Tree) -> Iterable[int]:
+        """Return the writes whose other copies an order that is under way may delete, because it relies on `tree`."""
+        volumes = self._store.volumes.all()
+        return tree.writes if any(volume.deletions for volume in volumes) else ()
+
+    @contextmanager
+    def deleting(self, tree: Tree) -> Iterator[None]:
+        """Excuse the loss of a directory that an operator names for deletion, unless the request in the block is refused."""
+        self._condemned.append(tree)
+        try:
+            yield
+        except SwarmError as error:
+            if error.code in REFUSALS:
+                self._condemned.remove(tree)
+            raise
+
+    # --- announced losses ------------------------------------------------------------------------------------------
+    @contextmanager
+    def announcing(
+        self, loss: Loss, chosen: Iterable[tuple[str, Tree]], disk: VolumeDisk | None = None
+    ) -> Iterator[None]:
+        """Permit each volume to continue on its chosen directory, unless the request in the block is refused."""
+        permits = [(self.history(name), Permit(loss, tree.has_exactly, inf, disk)) for name, tree in chosen]
+        for history, permit in permits:
+            history.permits.append(permit)
+        delay_s = LATE_REQUEST_S
+        try:
+            yield
+            delay_s = 0.0
+        except SwarmError as error:
+            if error.code in REFUSALS:
+                for history, permit in permits:
+                    history.permits.remove(permit)
+                permits = []
+            raise
+        finally:
+            for history, permit in permits:
+                permit.settled_at = trio.current_time() + delay_s + DECISION_S
+                history.switched_index = self._store.version
+
+    def _permit_failover(self, loss: Loss, history: History, disk: VolumeDisk, max_age_s: float = inf) -> None:
+        """Permit a volume whose disk is given up to continue on a snapshot of it."""
+        now = trio.current_time()
+        earlier = tuple(history.permits)
+        lost = [*history.branches]
+
+        def allows(writes: Writes) -> bool:
+            if loss is not Loss.AUTOMATIC and any(one.writes == writes for one in history.branches):
+                return True  # another replica's data
+            taken_at = history.snapshots.get(writes)
+            if taken_at is None or now - taken_at > max_age_s + self.clock_error_s + DECISION_S:
+                return False
+            return any(writes <= one.writes for one in lost) or any(permit.disk is not None for permit in earlier)
+
+        history.permits.append(Permit(loss, allows, now + DECISION_S))
+        history.switched_index = self._store.version
+
+    def _give_up_node(self, loss: Loss, node_id: NodeId) -> None:
+        disk = self._disk_of(node_id)
+        for history in self.histories.values():
+            if disk is not None and history.is_held_by(disk):
+                self._permit_failover(loss, history, disk)
+
+    def _permit_automatic_failovers(self, nodes: Iterable[Node] | None = None) -> None:
+        """Permit failovers away from these nodes, by default all that are DOWN, for volumes with `--on-loss copy`."""
+        if nodes is None:
+            nodes = [node for node in self._store.nodes() if node.status.state is NodeState.DOWN]
+        for node in nodes:
+            disk = self._disk_of(node.id)
+            for history in self.histories.values():
+                ages = [
+                    volume.copies.rule.effective_max_age_s
+                    for volume in map(self._store.volumes.named, self.used_together(history.name))
+                    if volume is not None and volume.copies.rule.on_loss is OnLoss.COPY
+                ]
+                if ages and disk is not None and history.is_held_by(disk):
+                    self._permit_failover(Loss.AUTOMATIC, history, disk, max(ages))
+
+    def used_together(self, name: str) -> set[str]:
+        """Return the volumes that some chain of tasks mounts together with this one, which is among them."""
+        uses = [
+            set(mounted_names(service.spec, slot))
+            for service in self._store.services()
+            for slot in {1, *self._store.slots_of_service(service.id)}
+        ]
+        found = {name}
+        while more := [names for names in uses if names & found and not names <= found]:
+            found = found.union(*more)
+        return found
+
+    # --- the store -------------------------------------------------------------------------------------------------
+    def _see_message(self, message: object) -> None:
+        if isinstance(message, RemoveNode) and message.force:
+            self._forced.add(message.who)
+
+    def _see_event(self, event: Event) -> None:
+        before, after = event.before, event.after
+        if isinstance(after, Task):
+            is_placed = after.status.state >= TaskState.ASSIGNED
+            if is_placed and (not isinstance(before, Task) or before.status.state < TaskState.ASSIGNED):
+                self._placed_at[after.id] = trio.current_time()
+        elif isinstance(before, Node):
+            self._see_node(before, after if isinstance(after, Node) else None)
+        elif isinstance(after or before, Service):
+            self._see_services()
+            self._permit_automatic_failovers()
+        elif isinstance(after, Volume):
+            if after.homes and not (isinstance(before, Volume) and before.homes):
+                self.history(after.name).listed_at = trio.current_time()
+            if not isinstance(before, Volume) or before.copies.rule != after.copies.rule:
+                self._permit_automatic_failovers()
+
+    def _see_node(self, before: Node, after: Node | None) -> None:
+        if after is None:
+            if before.id in self._forced:
+                self._give_up_node(Loss.REMOVE_NODE, before.id)
+            return
+        if NodeState.DOWN in (before.status.state, after.status.state):
+            self._absent_at[after.id] = trio.current_time()
+        if after.fenced_at != before.fenced_at:
+            self._give_up_node(Loss.FENCE, after.id)
+        if after.status.state is NodeState.DOWN and before.status.state is not NodeState.DOWN:
+            self._permit_automatic_failovers([after])
+
+    def _see_services(self) -> None:
+        now = trio.current_time()
+        self._scaled_until = {id: min(until, now) for id, until in self._scaled_until.items()}
+        for service in self._store.services():
+            if isinstance(service.spec.mode, Replicated) and service.spec.mode.replicas > 1:
+                self._scaled_until[service.id] = inf
+            for name in mounted_names(service.spec, 1):
+                self.history(name).services.add(service.id)
+
+    def _see_restore(self, index: int) -> None:
+        """Note what the backup, which was taken at the store's version `index`, knows of each volume."""
+        now = trio.current_time()
+        self._see_services()
+        for history in self.histories.values():
+            volume = self._store.volumes.named(history.name)
+            holders = [] if volume is None else [*volume.nodes, *(copy.node_id for copy in volume.copies.kept)]
+            originals = [one for one in history.branches if not one.is_secondary]
+            is_known = bool(holders) and all(one.origin_index <= index for one in originals)
+            history.restore = Restore(now, is_known, frozenset(holders), history.switched_index >= index)
+            history.may_conflict |= history.restore.has_switched or not is_known
+            for branch in history.branches:
+                branch.origin_index = min(branch.origin_index, index)
+        for node in self._store.nodes():
+            if node.status.state is NodeState.DOWN:
+                self._absent_at[node.id] = now
+        self._permit_automatic_failovers()
+
+    # --- waits -----------------------------------------------------------------------------------------------------
+    def justify_wait(self, name: str) -> str:
+        """Return why the cluster cannot find a volume's newest data without an operator; empty if it should."""
+        history = self.history(name)
+        present = [self._disk_of(node.id) for node in self._store.nodes()]
+        if history.emptied:
+            return "its data was destroyed"
+        if any(history.is_held_by(disk) for disk in self.disks if disk not in present):
+            return "its disk is not in the cluster"
+        if any(permit.disk is not None and not permit.is_used for permit in history.permits):
+            return "an operator's choice may have become impossible"
+        if history.may_conflict:
+            return "it may have diverged after a restore"
+        holders = () if history.restore is None else history.restore.holders
+        if any(self._disk_of(id) is None or self._disk_of(id) not in present for id in holders):
+            return "a node that the backup names is gone"
+        if not history.branches:
+            volume = self._store.volumes.named(name)
+            if volume is not None and any(self._store.node(id) is None for id in volume.nodes):
+                return "its node is gone, and may have written to it"
+        return ""
+
+    def find_neglected(self) -> set[str]:
+        """Return the volumes that a single replica uses with secondary data, although no loss was announced."""
+        scaled = {id for id, until in self._scaled_until.items() if until == inf}
+        used = {writer.volume for writer in self.writers() if not self.history(writer.volume).services & scaled}
+        served = {writer.volume for writer in self.writers() if not writer.branch.is_secondary}
+        return {name for name in used - served if not self.history(name).permits}

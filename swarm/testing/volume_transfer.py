@@ -1,0 +1,244 @@
+"""Stands in for the process that moves volume data between simulated machines (`actors/images/transfer`).
+
+Only the HTTP exchange and the copying of files are simulated. At each point at which the real process calls a procedure of
+`ports/storage/volume_procedures.py`, this one calls the same procedure. A pass takes virtual time, fails across a partition or on
+a full disk, and leaves its data unflushed unless it is the last pass of a move. A snapshot is instantaneous: containers are not
+paused. As with the real process, tickets and unfinished passes are forgotten when the daemon ends.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any, Protocol, TypeAlias, TypeVar
+
+import trio
+from attrs import define, evolve, field
+
+from swarm.actors.images.transfer.volume_data import NotOrdered, carried_out
+from swarm.model.states import MoveStep
+from swarm.plan.volumes.node_rules import decode_generation, format_day
+from swarm.ports.entropy import Entropy
+from swarm.ports.storage import volume_procedures as procedures
+from swarm.ports.storage.tree_copy import CopyBroken
+from swarm.ports.storage.volume_storage import INCOMING, PARTIAL_REPLICA
+from swarm.testing.checks.volumes import VolumeRules
+from swarm.testing.sim.machine import SimMachine
+from swarm.testing.sim.net import Life
+from swarm.testing.sim.volume_disk import Tree, VolumeDisk
+from swarm.testing.world import World
+
+T = TypeVar("T")
+Order: TypeAlias = Mapping[str, Any]
+Result: TypeAlias = dict[str, Any]
+
+CONNECT_S = 5.0
+STEP_S = (0.0, 0.1)
+PASS_S = (0.05, 3.0)
+
+
+class Execute(Protocol):
+    """Runs a procedure on a disk, for one run of its daemon. Raises `CopyBroken` if that run ends first."""
+
+    async def __call__(self, disk: VolumeDisk, life: Life, procedure: Callable[[VolumeDisk], T]) -> T: ...
+
+
+@define(eq=False)
+class _Process:
+    """The transfer process of one run of a daemon."""
+
+    disk: VolumeDisk
+    life: Life
+    offers: dict[tuple[str, str], Order] = field(factory=dict)
+    """The latest `give-volume` and `give-copy` order, by that name and volume."""
+    finished: dict[str, float] = field(factory=dict)
+    """By ticket: when the snapshot of a finished round was taken."""
+    turns: defaultdict[str, trio.Lock] = field(factory=lambda: defaultdict(trio.Lock))
+
+
+class SimTransfer:
+    """The transfer processes of all machines."""
+
+    def __init__(
+        self, world: World, entropy: Entropy, rules: VolumeRules, disks: Mapping[str, VolumeDisk], execute: Execute
+    ) -> None:
+        self._world = world
+        self._entropy = entropy
+        self._rules = rules
+        self._disks = disks
+        self._execute = execute
+        self._processes: dict[str, _Process] = {}
+
+    def orders(self) -> Mapping[str, Callable[..., Awaitable[Result]]]:
+        """Return the handlers for `EngineHooks.orders`. The engine fails the story on any other order."""
+        writing = {
+            "take-volume": self._take_volume,
+            "end-move": self._end_move,
+            "take-copy": self._take_copy,
+            "use-copy": self._use_copy,
+            "set-aside": self._set_aside,
+        }
+        offers = {do: partial(self._offer, do) for do in ("give-volume", "give-copy")}
+        return offers | {do: partial(self._take_turn, work) for do, work in writing.items()}
+
+    def _find_process(self, host: str) -> _Process | None:
+        ports = self._world.nodes[host].ports
+        if ports is None or ports.life.revoked:
+            return None
+        if host not in self._processes or self._processes[host].life is not ports.life:
+            self._processes[host] = _Process(self._disks[host], ports.life)
+        return self._processes[host]
+
+    async def _offer(self, do: str, machine: SimMachine, **order: Any) -> Result:
+        if (process := self._find_process(machine.name)) is not None:
+            process.offers.update({(do, name): order for name in _list_volumes(order)})
+        await trio.lowlevel.checkpoint()
+        return {}
+
+    async def _take_turn(
+        self, work: Callable[[_Process, Order], Awaitable[Result]], machine: SimMachine, **order: Any
+    ) -> Result:
+        """Carry out an order that writes, once the earlier ones for its volumes have ended."""
+        if (process := self._find_process(machine.name)) is None:
+            await trio.sleep_forever()
+        async with AsyncExitStack() as stack:
+            for name in _list_volumes(order):
+                await stack.enter_async_context(process.turns[name])
+            return await carried_out(partial(work, process), order)
+
+    async def _run(self, process: _Process, procedure: Callable[[VolumeDisk], T]) -> T:
+        await trio.sleep(self._entropy.uniform(*STEP_S))
+        return await self._execute(process.disk, process.life, procedure)
+
+    async def _connect(self, target: _Process, order: Order, do: str) -> tuple[_Process, Order]:
+        """Return the source of an order, and the order with which it offers the data. Raises `CopyBroken`."""
+        here, there, network = target.disk.host, order["source"].rpartition(":")[0], self._world.network
+        if network.is_blocked(here, there) or network.is_blocked(there, here):
+            await trio.sleep(CONNECT_S)
+            raise CopyBroken(f"the connection to {there} broke off")
+        source = None if there in network.refusing else self._find_process(there)
+        if source is None:
+            raise CopyBroken(f"{there} refuses the connection")
+        offer = source.offers.get((do, _list_volumes(order)[0]))
+        if offer is None or offer["ticket"] != order["ticket"]:
+            raise NotOrdered(f"{there} does not know the ticket")
+        return source, offer
+
+    async def _send(self, source: _Process, target: _Process) -> None:
+        """Wait for as long as a pass takes. Raises `CopyBroken` if the connection has not lasted."""
+        here, there, network = target.disk.host, source.disk.host, self._world.network
+        await trio.sleep(self._entropy.uniform(*PASS_S) + network.slow.get(here, 0.0) + network.slow.get(there, 0.0))
+        if source.life.revoked or network.is_blocked(here, there) or network.is_blocked(there, here):
+            raise CopyBroken(f"the connection to {there} broke off")
+
+    # --- moves -----------------------------------------------------------------------------------------------------
+    async def _take_volume(self, target: _Process, order: Order) -> Result:
+        name, is_last = order["volume"], order["step"] == MoveStep.LAST.value
+        source, offer = await self._connect(target, order, "give-volume")
+        read = await self._run(source, partial(_begin_pass, offer, is_last=is_last))
+        content = evolve(read)
+        generation = decode_generation(order["generation"]) if order["generation"] == offer["generation"] else None
+        move = name, generation, order["successor"], order["ticket"]
+        await self._run(target, partial(_prepare_target, name))
+        await self._run(target, lambda disk: procedures.check_move_target(disk, *move))
+        await self._send(source, target)
+        if source.disk.mounted(name) is not read:
+            raise CopyBroken(f"volume {name} was deleted while it moved")
+        await self._run(target, lambda disk: disk.receive(name, INCOMING, content))
+        if is_last:
+            await self._run(source, lambda disk: procedures.end_last_pass(disk, name))
+            await self._run(target, lambda disk: disk.flush(name))
+            date = format_day(target.disk.machine.clock.now())
+            await self._run(target, lambda disk: procedures.put_move_in_place(disk, *move, date))
+            self._world.checkers.probe("volume moved")
+        return {}
+
+    async def _end_move(self, target: _Process, order: Order) -> Result:
+        await self._run(target, lambda disk: procedures.tidy_move(disk, order["volume"]))
+        return {}
+
+    # --- replicas --------------------------------------------------------------------------------------------------
+    async def _take_copy(self, target: _Process, order: Order) -> Result:
+        names, ticket = _list_volumes(order), order["ticket"]
+        if ticket not in target.finished or not all(ticket in target.disk.replicas(name) for name in names):
+            target.finished[ticket] = await self._replicate(target, order)
+        return {"age_s": trio.current_time() - target.finished[ticket], "paused_s": 0.0}
+
+    async def _replicate(self, target: _Process, order: Order) -> float:
+        """Carry out one round, and return the time of its snapshot."""
+        source, offer = await self._connect(target, order, "give-copy")
+        ordered, verified = _map_generations(order), _map_generations(offer)
+        for name in await self._run(source, partial(_read_snapshot, offer)):
+            await self._run(target, partial(_prepare_target, name))
+        await self._send(source, target)
+        snapshot = await self._run(source, partial(_read_snapshot, offer))
+        taken_at, now = trio.current_time(), target.disk.machine.clock.now()
+        for name, tree in snapshot.items():
+            self._rules.record_snapshot(name, tree.writes)
+        await self._send(source, target)
+        for name, tree in snapshot.items():
+            await self._run(target, partial(_receive_replica, name, tree))
+        for name in snapshot:
+            finish = partial(
+                procedures.finish_replica,
+                volume=name,
+                snapshot=order["ticket"],
+                generation=decode_generation(ordered.get(name)) if ordered.get(name) == verified.get(name) else None,
+                base=order["base"],
+                date=format_day(now),
+                snapshot_at=now,
+                keeps_generations=bool(ordered),
+            )
+            await self._run(target, finish)
+        self._world.checkers.probe("volume replicated")
+        return taken_at
+
+    async def _use_copy(self, target: _Process, order: Order) -> Result:
+        arguments = order["volumes"], order["moment"], order["date"], order["successors"]
+        await trio.sleep(self._entropy.uniform(*PASS_S))  # a replica that shares files is copied first
+        await self._run(target, lambda disk: procedures.use_replicas(disk, *arguments))
+        return {}
+
+    async def _set_aside(self, target: _Process, order: Order) -> Result:
+        arguments = order["volume"], order["name"], order["token"]
+        return {"name": await self._run(target, lambda disk: procedures.set_aside(disk, *arguments))}
+
+
+def _list_volumes(order: Order) -> list[str]:
+    return sorted(order.get("volumes") or [order["volume"]])
+
+
+def _map_generations(order: Order) -> dict[str, Any]:
+    return dict(zip(order["volumes"], order["generations"], strict=False))
+
+
+def _begin_pass(offer: Order, disk: VolumeDisk, *, is_last: bool) -> Tree:
+    """Return the directory that the source of a move sends, after the source's checks."""
+    name, services = offer["volume"], offer["services"]
+    procedures.check_source(disk, name, decode_generation(offer["generation"]), offer["successor"])
+    if is_last:
+        procedures.begin_last_pass(disk, name)
+    elif services is not None and (
+        others := [it.container for it in disk.users(name) if it.service_id not in services]
+    ):
+        raise CopyBroken(f"volume {name} is used by {', '.join(others)}, which the move would not stop")
+    return disk.mount(name)
+
+
+def _read_snapshot(offer: Order, disk: VolumeDisk) -> dict[str, Tree]:
+    """Return the content of all volumes of a round at this instant, after the source's checks."""
+    for name in _list_volumes(offer):
+        procedures.check_source(disk, name, decode_generation(_map_generations(offer).get(name)))
+    return {name: evolve(disk.mount(name)) for name in _list_volumes(offer)}
+
+
+def _prepare_target(name: str, disk: VolumeDisk) -> None:
+    disk.create_volume(name, {})
+    procedures.repair(disk, name)
+
+
+def _receive_replica(name: str, content: Tree, disk: VolumeDisk) -> None:
+    disk.delete(name, PARTIAL_REPLICA)
+    disk.receive(name, PARTIAL_REPLICA, content)

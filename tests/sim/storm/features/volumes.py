@@ -1,0 +1,540 @@
+"""Services keep data in local volumes, which operators move, delete, repair and replicate.
+
+`swarm.testing.checks.volumes` checks every start of a task and every deletion. This module adds the operators, and checks that
+nothing waits for good: after healing, an operator resolves a wait only if the volume reports a remedy and the checker agrees that
+the cluster could not have done without.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from math import inf
+
+import trio
+from attrs import evolve
+
+from swarm.model.copies import EVERY_S_MIN, OnLoss
+from swarm.model.events import Event
+from swarm.model.ids import NodeId
+from swarm.model.objects import Node, Service, Task, Volume
+from swarm.model.specs import (
+    EXTERNAL,
+    ContainerSpec,
+    Global,
+    GlobalJob,
+    Mount,
+    Placement,
+    Replicated,
+    ResourceRequirements,
+    ServiceSpec,
+)
+from swarm.model.states import Availability, MountType, MoveStep, NodeState, TaskState
+from swarm.plan.services.moves import is_sent_away
+from swarm.runtime.errors import SwarmError
+from swarm.testing.checks.room import fits, meets
+from swarm.testing.checks.volumes import SLOT, Loss, mounted_names
+from swarm.testing.faults import Act, remove
+from swarm.testing.sim.machine import SimMachine
+from swarm.testing.sim.volume_disk import Tree, VolumeDisk
+from swarm.testing.sim_node import SimNode
+from swarm.testing.volumes import SimVolumes
+from swarm.testing.world import World
+from swarm.wire.messages.control import CreateService, FenceNode, RemoveNode, RemoveService, UpdateNode
+from swarm.wire.messages.volumes import (
+    DirectoryView,
+    InspectVolume,
+    ListVolumeDirectories,
+    ListVolumes,
+    MoveVolume,
+    PromoteDirectory,
+    PruneDirectories,
+    RemoveVolumes,
+    SetCopies,
+    UpdateVolume,
+)
+from tests.sim.storm.features.at_most_one import with_at_most_one
+from tests.sim.storm.features.base import Action, Feature, NothingToPickError
+from tests.sim.storm.features.containers import with_runtime
+
+APPLICATIONS = ("a", "b", "c")
+"""Each has a volume `NAME-data`, and perhaps `NAME-log` or one volume per slot."""
+TARGET = "/volumes/"
+"""The prefix of the mount points that this feature owns."""
+OPERATOR_S = 2.0
+"""Interval at which the operator of a healed cluster looks for volumes that need help."""
+DOWN_S = 25.0
+"""How long an operator waits for a machine that is off to be reported DOWN."""
+SETTLE_S = 240.0
+"""Time for the moves and replication rounds of a converged cluster to end."""
+
+
+class Volumes(Feature):
+    name = "volumes"
+    requires = ("containers",)
+
+    def before_boot(self) -> None:
+        self.volumes = SimVolumes(self.world, self.story.engine, self.draw)
+        self.rules = self.volumes.rules
+        self._is_operator_on_duty = False
+        self.world.checkers.on_event.append(self._check_eviction)
+
+    def equip(self, machine: SimMachine) -> None:
+        # A reinstalled machine has often kept its data disk, and then joins as a new node that has volumes.
+        self.volumes.equip(machine, keeps_disk=self.draw.one_in(2))
+
+    def configure(self, spec: ServiceSpec) -> ServiceSpec:
+        runtime = spec.task.runtime
+        if not isinstance(runtime, ContainerSpec) or isinstance(spec.mode, Global | GlobalJob):
+            return spec
+        others = [mount for mount in runtime.mounts if not mount.target.startswith(TARGET)]
+        if any(mount.type is MountType.CLUSTER for mount in others):
+            return spec
+        mounts = self._draw_mounts(spec)
+        spec = with_runtime(spec, mounts=(*others, *mounts))
+        if not mounted_names(spec, 1):
+            return spec
+        if isinstance(spec.mode, Replicated) and spec.autoscale is None and not self.draw.one_in(6):
+            spec = evolve(spec, mode=Replicated(2 if SLOT in mounts[0].source else 1))
+        # Scarce resources would mostly keep the tasks that share a volume from running.
+        placement = Placement(spec.task.placement.constraints)
+        return evolve(spec, task=evolve(spec.task, resources=ResourceRequirements(), placement=placement), ports=())
+
+    def _draw_mounts(self, spec: ServiceSpec) -> list[Mount]:
+        used = {name.partition("-")[0] for one in self.store.services() for name in mounted_names(one.spec, 1)}
+        own = [name.partition("-")[0] for name in mounted_names(spec, 1)]
+        unused = [name for name in APPLICATIONS if name not in used]
+        is_job = not isinstance(spec.mode, Replicated)
+        if is_job or not (own or unused):  # it shares the data of another service, as a nightly dump does
+            options = (EXTERNAL,) if self.draw.one_in(2) else ()
+            name = f"{self.draw.pick(sorted(used) or APPLICATIONS)}-data"
+            return [Mount(f"{TARGET}data", name, options=options)] if is_job or self.draw.one_in(2) else []
+        application = (own or unused)[0]
+        data = Mount(f"{TARGET}data", f"{application}-data")
+        return self.draw.pick(
+            [
+                *[[data]] * 5,
+                *[[data, Mount(f"{TARGET}log", f"{application}-log")]] * 3,
+                [Mount(f"{TARGET}data", f"{application}-slot-{SLOT}")],
+                [self.draw.pick([Mount(f"{TARGET}unnamed"), Mount(f"{TARGET}bound", "/srv/data", MountType.BIND)])],
+            ]
+        )
+
+    # --- operators -------------------------------------------------------------------------------------------------
+    def actions(self) -> Sequence[Action]:
+        return (
+            *[self.move] * 5, *[self.drain] * 2, *[self.scale] * 2, self.redeploy, self.delete_on_node, self.set_home,
+            self.promote, self.prune, self.prune, self.run_guest, self.repair, self.repair, self.list_volumes,
+        )  # fmt: skip
+
+    def pick_volume(self) -> Volume:
+        """Return a random volume that has data."""
+        return self.draw.pick([volume for volume in self.store.volumes.all() if volume.homes])
+
+    def services_with(self, name: str) -> list[Service]:
+        """Return the services that mount a volume in one of their slots."""
+        return [
+            service
+            for service in self.store.services()
+            if any(name in mounted_names(service.spec, slot) for slot in {1, *self.store.slots_of_service(service.id)})
+        ]
+
+    async def list_volumes(self) -> None:
+        await self.story.ask(ListVolumes())
+
+    async def move(self) -> None:
+        """Run `swarm volume move`, which must refuse a node on which the volume's services cannot run."""
+        volume, node = self.pick_volume(), self.pick_node()
+        services, disk = self.services_with(volume.name), self.volumes.disk_of(node.id)
+        # For a volume whose node has left, the command starts from the target's replica.
+        has_left = all(self.store.node(id) is None for id in volume.nodes)
+        replicas = disk.replicas(volume.name) if has_left and disk is not None else {}
+        if disk is not None and replicas:
+            with self.rules.announcing(Loss.MOVE_TO_REPLICA, self._same_snapshots(disk, list(replicas)), disk):
+                await self.story.ask(MoveVolume(volume.name, node.id))
+            return
+        move = (await self.story.ask(MoveVolume(volume.name, node.id))).volume.move
+        if move is None or move.target != node.id or (volume.move is not None and volume.move.ticket == move.ticket):
+            return
+        if volume.move is None and (now := self.store.node(node.id)) is not None and now.version == node.version:
+            for service in services:
+                is_unchanged = self.store.service(service.id) == service
+                if is_unchanged and not self._suits(node, service.spec) and self._is_needed(service):
+                    self.world.checkers.fail(
+                        f"volume {volume.name} moves to a node that {service.spec.name} cannot use"
+                    )
+
+    @staticmethod
+    def _suits(node: Node, spec: ServiceSpec) -> bool:
+        return node.spec.availability is Availability.ACTIVE and meets(node, spec.task.placement.constraints)
+
+    def _is_needed(self, service: Service) -> bool:
+        return any(task.is_up for task in self.store.tasks_of_service(service.id))
+
+    async def drain(self) -> None:
+        """Drain the node of a volume for a while."""
+        id = self.draw.pick(self.pick_volume().nodes)
+        await self._set_availability(id, Availability.DRAIN)
+        await trio.sleep(self.draw.uniform(0.5, 20.0))
+        await self._set_availability(id, Availability.ACTIVE)
+
+    async def _set_availability(self, id: NodeId, availability: Availability) -> None:
+        if (node := self.store.node(id)) is not None:
+            await self.story.ask(UpdateNode(id, node.version, evolve(node.spec, availability=availability)))
+
+    async def scale(self) -> None:
+        """Scale a service with volumes up or to 0, and back to one replica."""
+        service = self.pick_service(lambda spec: isinstance(spec.mode, Replicated) and mounted_names(spec, 1))
+        for replicas in self.draw.pick([(0, 1), (0, 1), (2, 1), (2, 0, 1), (3, 2, 1), (0,)]):
+            await self.story.update(service.spec.name, lambda spec: evolve(spec, mode=Replicated(replicas)))  # noqa: B023  # called at once
+            await trio.sleep(self.draw.uniform(0.0, 10.0))
+
+    async def redeploy(self) -> None:
+        """Run `swarm stack rm`, usually `swarm volume rm`, and `swarm stack deploy`."""
+        names = sorted(self.rules.used_together(self.pick_volume().name))
+        specs = {service.id: service.spec for name in names for service in self.services_with(name)}
+        for id in specs:
+            await self.story.ask(RemoveService(id))
+        await trio.sleep(self.draw.uniform(0.0, 5.0))
+        if not self.draw.one_in(3):
+            with suppress(SwarmError), self.rules.announcing(Loss.REMOVE_VOLUME, [(name, Tree()) for name in names]):
+                await self.story.ask(RemoveVolumes(tuple(names)))
+        for spec in specs.values():
+            await self.story.ask(CreateService(evolve(spec, task=evolve(spec.task, files=()))))
+
+    async def delete_on_node(self) -> None:
+        """Run `docker volume rm` on a machine that has the volume's primary, a replica or a leftover."""
+        name = self.pick_volume().name
+        disk = self.draw.pick([disk for disk in self.rules.disks if disk.has_volume(name)])
+        if self.volumes.remove_volume(disk, name):
+            self.world.checkers.probe("volume deleted on its node")
+        await trio.lowlevel.checkpoint()
+
+    async def run_guest(self) -> None:
+        """Let a container that the cluster does not manage, such as a backup agent, read a volume for a while."""
+        name = self.pick_volume().name
+        disk = self.draw.pick([disk for disk in self.rules.disks if disk.has_volume(name)])
+        self.volumes.run_guest(disk, name, inf if self.draw.one_in(3) else self.draw.uniform(1.0, 20.0))
+        await trio.lowlevel.checkpoint()
+
+    async def set_home(self) -> None:
+        """Run `swarm volume update --home`, which accepts the data on that node, or none if it never had any."""
+        name, node = self.pick_volume().name, self.pick_node()
+        if (disk := self.volumes.disk_of(node.id)) is None:
+            return
+        tree = disk.mounted(name)
+        # An operator who names a node whose data was set aside means that data, and not an empty volume.
+        is_misleading = (tree is None or not tree.writes) and any(one.writes for one in disk.set_aside(name))
+        with self.rules.announcing(Loss.HOME, [] if is_misleading else [(name, tree or Tree())], disk):
+            await self.story.ask(UpdateVolume(name, (node.id,)))
+
+    async def promote(self) -> None:
+        """Run `swarm volume promote` with any directory, or with `--empty`."""
+        name = self.pick_volume().name
+        if self.draw.one_in(5):
+            await self._promote_empty(name, self.pick_node())
+        else:
+            await self._promote(name, self.draw.pick(await self.story.ask(ListVolumeDirectories(name))))
+
+    async def _promote(self, name: str, view: DirectoryView) -> None:
+        disk, location = self.volumes.disk_of(view.node_id), view.id.partition(":")[2]
+        if disk is None:
+            return
+        tree = disk.find(name, location)
+        chosen = [*self._same_snapshots(disk, [location]), *([] if tree is None else [(name, tree)])]
+        with self.rules.announcing(Loss.PROMOTE, chosen, disk):
+            await self.story.ask(PromoteDirectory(name, view.id, token=view.token))
+
+    async def _promote_empty(self, name: str, node: Node) -> None:
+        with self.rules.announcing(Loss.PROMOTE, [(name, Tree())], self.volumes.disk_of(node.id)):
+            await self.story.ask(PromoteDirectory(name, node.id, is_empty=True))
+
+    def _same_snapshots(self, disk: VolumeDisk, snapshots: list[str]) -> list[tuple[str, Tree]]:
+        """Return the disk's replicas of these snapshots, of all volumes."""
+        names = self.rules.histories
+        return [(name, tree) for name in names for id, tree in disk.replicas(name).items() if id in snapshots]
+
+    async def prune(self) -> None:
+        """Run `swarm volume prune`, for whatever the cluster considers obsolete or for one directory."""
+        name = self.pick_volume().name
+        if not self.draw.one_in(3):
+            await self.story.ask(PruneDirectories(name))
+            return
+        view = self.draw.pick(await self.story.ask(ListVolumeDirectories(name)))
+        disk = self.volumes.disk_of(view.node_id)
+        tree = None if disk is None else disk.find(name, view.id.partition(":")[2])
+        if tree is not None:
+            with self.rules.deleting(tree):
+                await self.story.ask(PruneDirectories(name, (view.id,)))
+
+    async def repair(self) -> None:
+        """Help a volume that waits for an operator."""
+        await self._resolve_wait(self.pick_volume().name)
+
+    async def _resolve_wait(self, name: str) -> None:
+        """Promote the best directory, if the volume asks for help and the checker agrees that it needs it."""
+        if not self.rules.justify_wait(name):
+            return
+        view = await self.story.ask(InspectVolume(name))
+        if not (view.problem and view.remedy and (reason := self.rules.justify_wait(name))):
+            return
+        self.world.checkers.probe(f"wait resolved: {reason}")
+        homes = view.volume.homes
+        # Of several homes, the problem names the one that has lost its data.
+        named = [
+            node for home in homes if f" {home.hostname}" in view.problem and (node := self.store.node(home.node_id))
+        ]
+        if len(homes) > 1 and named and self.draw.one_in(2):
+            await self._promote_empty(name, self.draw.pick(named))
+            return
+        last_writes: dict[DirectoryView, int] = {}
+        for one in await self.story.ask(ListVolumeDirectories(name)):
+            disk, node = self.volumes.disk_of(one.node_id), self.store.node(one.node_id)
+            tree = None if disk is None else disk.find(name, one.id.partition(":")[2])
+            if tree is not None and tree.writes and node is not None and node.status.state is NodeState.READY:
+                last_writes[one] = max(tree.writes)
+        if last_writes:
+            await self._promote(name, max(last_writes, key=last_writes.__getitem__))
+        else:
+            await self._promote_empty(name, self.pick_node())
+
+    # --- faults ----------------------------------------------------------------------------------------------------
+    def faults(self) -> Mapping[str, Act]:
+        return {
+            "volume-node-power": self._cut_power,
+            "volume-node-fenced": self._fence,
+            "volume-node-reinstalled": self._reinstall,
+            "volume-node-removed": self._remove_while_cut_off,
+            "volume-disk-full": self._fill_disk,
+            "volume-crash-point": self._arm_crash,
+        }
+
+    def _pick_holder(self) -> SimNode | None:
+        """Return a running machine that has, or is about to get, the primary or a replica of a volume."""
+        ids: list[NodeId] = []
+        for volume in self.store.volumes.all():
+            ids += [*volume.nodes * 2, *(copy.node_id for copy in volume.copies.kept)]
+            ids += [one.target for one in (volume.move, volume.copies.round) if one is not None]
+        nodes = [node for id in ids for node in self.world.nodes.values() if node.node_id == id and node.is_up]
+        workers = [node for node in nodes if node.raft is None]  # without a quorum, nothing would fail over
+        return self.draw.pick([*nodes, *workers * 3]) if nodes else None
+
+    def _restart(self, node: SimNode) -> None:
+        if not node.is_up:
+            self.world.start(node.name)
+
+    async def _cut_power(self, world: World) -> None:
+        if (node := self._pick_holder()) is not None:
+            await world.crash(node.name, power=True)
+            await trio.sleep(self.draw.uniform(0.1, 40.0))
+            self._restart(node)
+
+    async def _fence(self, world: World) -> None:
+        """A machine with data is switched off and fenced. It comes back later."""
+        if (node := self._pick_holder()) is None:
+            return
+        id = NodeId(node.node_id)
+        await world.crash(node.name, power=True)
+        with trio.move_on_after(DOWN_S), suppress(SwarmError):
+            while (record := self.store.node(id)) is not None and record.status.state is not NodeState.DOWN:
+                await trio.sleep(0.5)
+            if not node.is_up and not node.machine.tasks.running():  # another fault may have started it
+                await self.story.ask(FenceNode(id))
+        await trio.sleep(self.draw.uniform(0.1, 15.0))
+        self._restart(node)
+
+    async def _reinstall(self, world: World) -> None:
+        """A worker with data is reinstalled, and joins under its name and address before its old node is removed."""
+        if (node := self._pick_holder()) is None or node.raft is not None or not self._is_worker(node):
+            return
+        id = node.node_id
+        await world.crash(node.name, power=True)
+        if node.is_up or node.node_id != id:
+            return
+        world.replace(node.name)
+        world.start(node.name)
+        await trio.sleep(self.draw.uniform(0.0, 20.0))
+        await remove(world, id)
+
+    def _is_worker(self, node: SimNode) -> bool:
+        record = self.store.node(NodeId(node.node_id))
+        return record is not None and not record.role and not record.spec.desired_role
+
+    async def _remove_while_cut_off(self, world: World) -> None:
+        """A worker with data is cut off and removed by force while its tasks may go on writing. It rejoins later."""
+        if (node := self._pick_holder()) is None or not self._is_worker(node):
+            return
+        id, machine = node.node_id, node.machine
+        ways = [way for other in world.nodes if other != node.name for way in ((node.name, other), (other, node.name))]
+        for way in ways:
+            world.network.block(*way)
+        try:
+            await trio.sleep(self.draw.uniform(5.0, 25.0))
+            with suppress(SwarmError):
+                await self.story.ask(RemoveNode(id, force=True))
+            await trio.sleep(self.draw.uniform(0.0, 15.0))
+        finally:
+            for way in ways:
+                world.network.unblock(*way)
+        if self.store.node(NodeId(id)) is None and node.machine is machine:
+            await world.crash(node.name, power=True)
+            if not node.is_up and node.machine is machine:
+                world.replace(node.name)
+                world.start(node.name)
+
+    async def _fill_disk(self, world: World) -> None:
+        if (node := self._pick_holder()) is not None:
+            machine = node.machine
+            machine.fill_disk(full=True)
+            await trio.sleep(self.draw.uniform(0.5, 20.0))
+            machine.fill_disk(full=False)
+
+    async def _arm_crash(self, world: World) -> None:
+        """The next procedure on some disk is interrupted between two of its steps, by SIGKILL or a power loss."""
+        node = await self.volumes.crash_in_procedure(self.draw.integer(1, 8), power=self.draw.one_in(2))
+        if node is not None:
+            await trio.sleep(self.draw.uniform(0.1, 15.0))
+            self._restart(node)
+
+    # --- checks ----------------------------------------------------------------------------------------------------
+    def _check_eviction(self, event: Event) -> None:
+        """Check that rebalancing leaves tasks with local data alone, and that a drain lets a running job finish."""
+        before, after = event.before, event.after
+        if not isinstance(before, Task) or not isinstance(after, Task) or (spec := self.store.spec_of(after)) is None:
+            return
+        runtime = spec.task.runtime
+        has_data = isinstance(runtime, ContainerSpec) and any(one.target.startswith(TARGET) for one in runtime.mounts)
+        if has_data and is_sent_away(after) and not is_sent_away(before):
+            self.world.checkers.fail(f"rebalancing moves a task of {spec.name} away from its data")
+
+    async def heal(self) -> None:
+        if not self._is_operator_on_duty:
+            self._is_operator_on_duty = True
+            self.world.start_soon(self._resolve_waits)
+        await trio.lowlevel.checkpoint()
+
+    async def _resolve_waits(self) -> None:
+        while True:
+            await trio.sleep(OPERATOR_S)
+            # A move that has stopped a service must restart it without anybody's help, however long a guest stays.
+            self.volumes.stop_guests(keep=self._is_stopped_by_move)
+            for name in [volume.name for volume in self.store.volumes.all() if volume.homes]:
+                with suppress(SwarmError, NothingToPickError):
+                    await self._resolve_wait(name)
+
+    def _is_stopped_by_move(self, name: str) -> bool:
+        volume = self.store.volumes.named(name)
+        return volume is not None and volume.move is not None and volume.move.step in (MoveStep.STOPPING, MoveStep.LAST)
+
+    def excuses(self, task: Task) -> bool:
+        """A task waits while no node that has all of its volumes can take it, and they cannot move to one that can."""
+        spec = self.store.spec_of(task)
+        if spec is None or task.status.state > TaskState.PENDING:
+            return False
+        volumes = [self.store.volumes.named(name) for name in mounted_names(spec, task.slot)]
+        volumes = [volume for volume in volumes if volume is not None and volume.homes]
+        places = [self._find_places(volume, spec) for volume in volumes if volume is not None]
+        if not places or not all(places) or any(self._must_move(volume) for volume in volumes if volume is not None):
+            return False
+        nodes = [self.store.node(id) for id in set.intersection(*places)]
+        return not any(node is not None and fits(self.store, task, node) for node in nodes)
+
+    def _find_places(self, volume: Volume, spec: ServiceSpec) -> set[NodeId]:
+        """Return the nodes of the cluster on which a task may use the volume."""
+        is_single = not isinstance(spec.mode, Replicated) or spec.mode.replicas <= 1
+        homes = [home for home in volume.homes if not (is_single and home.is_extra)] or volume.homes
+        return {home.node_id for home in homes if self.store.node(home.node_id) is not None}
+
+    def _must_move(self, volume: Volume) -> bool:
+        """Return whether the volume is on a drained node, although another node suits all services that depend on it."""
+        group = [self.store.volumes.named(name) for name in self.rules.used_together(volume.name)]
+        source = self.store.node(volume.nodes[0])
+        if source is None or source.spec.availability is not Availability.DRAIN:
+            return False
+        if any(one is not None and one.homes and one.nodes != [source.id] for one in group):
+            return False
+        specs = [service.spec for one in group if one is not None for service in self.services_with(one.name)]
+        return bool(specs) and any(all(self._suits(node, spec) for spec in specs) for node in self.store.nodes())
+
+    async def check(self) -> None:
+        with trio.move_on_after(SETTLE_S):
+            while problem := self._find_unsettled():
+                await trio.sleep(0.5)
+        if problem:
+            self.world.checkers.fail(f"not settled {SETTLE_S:g} s after converging: {problem}")
+        self.rules.check_durability("the story")
+
+    def _find_unsettled(self) -> str:
+        for volume in self.store.volumes.all():
+            if volume.homes and self._must_move(volume):
+                return f"volume {volume.name} is left on a drained node"
+            if volume.move is not None:
+                return f"volume {volume.name} is still moving: {volume.move.step} {volume.move.error}"
+        waiting = {
+            name
+            for task in self.store.tasks()
+            if task.is_live and task.status.state < TaskState.RUNNING and (spec := self.store.spec_of(task))
+            for name in mounted_names(spec, task.slot)
+        }
+        if neglected := sorted(self.rules.find_neglected() - waiting):
+            return f"the tasks of volume {neglected[0]} use only data that began empty, and none uses the original"
+        return ""
+
+
+class Copies(Feature):
+    name = "copies"
+    requires = ("containers", "volumes")
+
+    def before_boot(self) -> None:
+        volumes = self.story.feature(Volumes)
+        assert volumes is not None, "it is required"
+        self._volumes = volumes
+
+    async def after_boot(self) -> None:
+        """Create most volumes with a rule, as `x-copies` does, so that they have replicas when the first fault comes."""
+        for application in APPLICATIONS:
+            if (on_loss := self.draw.pick((None, OnLoss.WAIT, OnLoss.COPY, OnLoss.COPY))) is not None:
+                await self.story.ask(self._draw_rule(f"{application}-data", on_loss))
+
+    def _draw_rule(self, name: str, on_loss: OnLoss | None) -> SetCopies:
+        every_s = self.draw.pick((EVERY_S_MIN, EVERY_S_MIN, 3 * EVERY_S_MIN))
+        max_age_s = self.draw.pick((None, None, every_s)) if on_loss is OnLoss.COPY else None
+        return SetCopies(name, self.draw.pick((1, 1, 2)), every_s, on_loss, may_create=True, max_age_s=max_age_s)
+
+    def configure(self, spec: ServiceSpec) -> ServiceSpec:
+        volumes = [self.store.volumes.named(name) for name in mounted_names(spec, 1)]
+        is_automatic = any(volume is not None and volume.copies.rule.on_loss is OnLoss.COPY for volume in volumes)
+        return with_at_most_one(spec) if is_automatic and isinstance(spec.mode, Replicated) else spec
+
+    def actions(self) -> Sequence[Action]:
+        return (self.replicate, self.replicate, self.fail_over_automatically, self.stop_replicating)
+
+    async def replicate(self) -> None:
+        await self.story.ask(self._draw_rule(self._volumes.pick_volume().name, None))
+
+    async def fail_over_automatically(self) -> None:
+        """Type the manual's two commands: `svc update --at-most-one`, then `volume update --on-loss copy`."""
+        name = self._volumes.pick_volume().name
+        for service in self._volumes.services_with(name):
+            if isinstance(service.spec.mode, Replicated):
+                await self.story.update(service.spec.name, with_at_most_one)
+        await self.story.ask(self._draw_rule(name, OnLoss.COPY))
+
+    async def stop_replicating(self) -> None:
+        await self.story.ask(SetCopies(self._volumes.pick_volume().name, 0))
+
+    async def check(self) -> None:
+        with trio.move_on_after(SETTLE_S):
+            while problem := self._find_phantom_replica():
+                await trio.sleep(0.5)
+        if problem:
+            self.world.checkers.fail(f"{SETTLE_S:g} s after converging, {problem}")
+
+    def _find_phantom_replica(self) -> str:
+        """Return a replica that the cluster counts although its node does not have it; empty if there is none."""
+        for volume in self.store.volumes.all():
+            for copy in volume.copies.kept:
+                disk = self._volumes.volumes.disk_of(copy.node_id)
+                if self.store.node(copy.node_id) and (disk is None or copy.moment not in disk.replicas(volume.name)):
+                    return f"volume {volume.name} counts a replica that {copy.hostname} does not have"
+        return ""

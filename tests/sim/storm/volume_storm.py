@@ -1,0 +1,124 @@
+"""A random story that spends all of its time on volumes: `python -m tests.sim --story volumes`.
+
+It is the usual story with the same faults and disasters, but without clients, secrets, locks and poisoned services. Operators act
+several times as often, mostly on volumes, so that moves, failovers, backups and faults overlap.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import trio
+from attrs import define
+
+from swarm.model.specs import ContainerSpec, RestartPolicy, ServiceSpec, TaskSpec
+from swarm.testing.faults import FAULTS, heal
+from swarm.testing.world import World
+from swarm.wire.messages.control import CreateService
+from tests.sim.storm.disasters import founded_anew, restored, take_backup
+from tests.sim.storm.features.base import Action, Story
+from tests.sim.storm.features.catalog import FEATURES, select_features
+from tests.sim.storm.features.containers import REGISTRY_IMAGE
+from tests.sim.storm.features.volumes import Copies, Volumes
+from tests.sim.storm.storm import CONVERGE_S, FIRST_SERVICES, Storm
+
+VOLUME_FEATURES = "stacks,at-most-one,volumes,copies,rollbacks,rebalancing,drills,fencing,backups"
+SERVICES_MAX = 4
+FIRST_WRITES_S = 2.0
+"""Time for the first services to start, so that there is data to lose."""
+
+
+@define
+class VolumeStorm(Storm):
+    """What one seed does."""
+
+    features: str = VOLUME_FEATURES
+
+    async def __call__(self, world: World) -> None:
+        """The story."""
+        story = self.story = Story(world, [FEATURES[name] for name in select_features(self.features, world.seed)])
+        if not await self._boot(world):
+            return
+        await self._activate_all(world)
+        for feature in story.features:
+            await feature.after_boot()
+        for _ in range(story.draw.integer(1, FIRST_SERVICES)):
+            await self._attempt(partial(self._create_database, world))
+        await trio.sleep(FIRST_WRITES_S)
+        actions, faults = self._draw_actions(world), self._draw_faults(world)
+        if story.restores_backup or story.draw.one_in(8):
+            story.backups.append(await take_backup(world))
+            await self._rage(actions, faults, self.minutes * 2 / 3)
+            await self._lose_managers(world)
+            await self._rage(actions, faults, self.minutes / 3)
+        else:
+            await self._rage(actions, faults, self.minutes)
+        story.is_calm = True
+        await heal(world, self._activate_all)
+        await self._heal_features()
+        await world.converge(CONVERGE_S, stays_s=1.0)
+        if story.draw.one_in(3):
+            await self._drain_one(world)
+            await world.converge(CONVERGE_S, stays_s=1.0)
+        for feature in story.features:
+            await feature.check()
+
+    async def _create_database(self, world: World) -> None:
+        task = TaskSpec(ContainerSpec(REGISTRY_IMAGE, ("work",)), restart=RestartPolicy(delay_s=0.5))
+        kind = self.story.draw.pick(("steady", "steady", "crashy"))
+        spec = ServiceSpec(f"{kind}-{world.entropy.new()[:6]}", task, replace_after_s=world.entropy.uniform(1, 10))
+        await self.story.ask(CreateService(self.story.configure(spec)))
+
+    async def _create_other(self, world: World) -> None:
+        """Create any service: often a job or another user of an existing volume."""
+        if len(list(world.checkers.store.services())) < SERVICES_MAX:
+            await self._create(world)
+
+    def _draw_actions(self, world: World) -> list[Action]:
+        """Return this seed's operator actions. Leaving out some lets the others build up longer histories (swarm testing)."""
+        actions: list[Action] = [partial(act, world) for act in (self._create_other, self._update, self._label)]
+        actions.append(self._reconfigure)
+        if self.story.draw.one_in(4):  # each further manager makes the story more expensive
+            actions.append(partial(self._role, world))
+        for feature in self.story.features:
+            own = feature.actions()
+            actions += own if isinstance(feature, Volumes | Copies) else dict.fromkeys(own)
+        omitted = [action for action in dict.fromkeys(actions) if self.story.draw.one_in(3)]
+        return [action for action in actions if action not in omitted] or actions
+
+    def _draw_faults(self, world: World) -> list[Action]:
+        """Return this seed's faults. Those that aim at the machines with data are drawn more often."""
+        aimed = {name: act for feature in self.story.features for name, act in feature.faults().items()}
+
+        async def inject(name: str) -> None:
+            world.fault(name)
+            await (aimed.get(name) or FAULTS[name])(world)
+
+        kept = [name for name in (*FAULTS, *aimed) if not self.story.draw.one_in(3)] or [*FAULTS]
+        return [partial(inject, name) for name in kept for _ in range(3 if name.startswith("volume") else 1)]
+
+    async def _rage(self, actions: list[Action], faults: list[Action], minutes: float) -> None:
+        """Run actions and faults at random, at rates that differ from seed to seed."""
+        draw = self.story.draw
+
+        async def repeat(choices: list[Action], pause_s_max: float, *, is_action: bool) -> None:
+            while True:
+                await trio.sleep(draw.uniform(0.0, pause_s_max))
+                chosen = draw.pick(choices)
+                nursery.start_soon(partial(self._attempt, chosen) if is_action else chosen)
+
+        with trio.move_on_after(minutes * 60.0):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(partial(repeat, actions, draw.pick((1.0, 2.0, 4.0)), is_action=True))
+                nursery.start_soon(partial(repeat, faults, draw.pick((8.0, 16.0, 24.0)), is_action=False))
+
+    async def _lose_managers(self, world: World) -> None:
+        await heal(world, self._activate_all)
+        if not self.story.restores_backup:
+            world.fault("founded-anew")
+            await founded_anew(world)
+            return
+        world.fault("restored")
+        await restored(world, self.story.draw.pick(self.story.backups))
+        for feature in self.story.features:
+            feature.restored()
