@@ -60,6 +60,14 @@ class Registers:
             if world.entropy.integer(0, 1):
                 await self._swap(world, name, register, cluster)
 
+    async def run_until_answered(self, world: World, name: str) -> None:
+        """Run one client until there is a history to judge."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.client, world, name)
+            while not self._answered:
+                await trio.sleep(0.5)
+            nursery.cancel_scope.cancel()
+
     async def _swap(self, world: World, name: str, register: str, cluster: Cluster) -> None:
         self._writes += 1
         value, labels = f"v{self._writes}", cluster.settings.labels

@@ -83,6 +83,8 @@ MACHINE = ("gpu=card-0", "gpu=card-1", "seat=3")
 """What every machine has beside its four cores and eight GiB."""
 RUNTIME_FAILS_ONE_IN = 12
 """Tasks, while all else fails as well."""
+BRIEF_JOB_S = 1.0
+"""Longest task of a job after a brief story has healed. Waiting for longer ones would take most of its time."""
 FIRST_SERVICES = 3
 """Services that a story with features starts with, so that even a short one has something to act on."""
 ACTIONS_S = 2.0
@@ -162,7 +164,7 @@ class Storm:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cure, world)
             if self.is_brief:  # its only client may never have been answered during the faults
-                nursery.start_soon(self.registers.client, world, "c0")
+                nursery.start_soon(self.registers.run_until_answered, world, "c0")
             await self._heal_features()
             # It wants no tasks, so that all is what was declared though the orchestrators fail on it. Its number is none of the
             # storm's, whose poison may still be there.
@@ -319,7 +321,7 @@ class Storm:
             backup = self.story.draw.pick(self.story.backups)
         else:
             backup = await take_backup(world)
-            await self._storm(world, BACKUP_AGE_MIN)
+            await self._storm(world, self.minutes / 4 if self.is_brief else BACKUP_AGE_MIN)
             await heal(world, self._activate_all)
         await restored(world, backup, self._restore_features)
         self.registers.restored(world)
@@ -342,7 +344,11 @@ class Storm:
             script = self._failing(world, script)
         name = workload.spec.name.rpartition("_")[2]  # without its stack
         if name.startswith("job"):
-            return evolve(script, runs_s=draw(0.1, 20), exit_code=0 if is_calm else world.entropy.integer(0, 1))
+            return evolve(
+                script,
+                runs_s=draw(0.1, BRIEF_JOB_S if self.is_brief and is_calm else 20),
+                exit_code=0 if is_calm else world.entropy.integer(0, 1),
+            )
         if is_calm or not name.startswith("crashy"):
             return script
         return evolve(script, runs_s=draw(1, 40), exit_code=world.entropy.integer(0, 1))
