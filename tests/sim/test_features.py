@@ -9,6 +9,8 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping
+from functools import partial
+from itertools import cycle
 from typing import Final
 
 import pytest
@@ -45,6 +47,8 @@ NOT_COMMANDS: Final[Mapping[str, str]] = {
     "ca.renew_expired": "only daemons send it; it is open to all because their certificate has expired",
     "docker.connect": "it opens a tunnel to the Docker API, which sends the requests above",
 }
+SUBSETS: Final = (ALL, "volumes", "images,schedules,fencing")
+"""Features that the seeds take turns with. A small subset reaches its rare commands sooner."""
 SEEDS: Final = [str(number) for number in range(1, 41)]
 """The test stops as soon as all writes were sent. The rest is a reserve, since any change to the product changes the stories."""
 
@@ -64,18 +68,18 @@ def test_every_write_request_is_sent_by_a_random_story(monkeypatch: pytest.Monke
     monkeypatch.setattr(files, "CHANGES_S", 2.0)
     monkeypatch.setattr(locking, "STORIES", 1)
     monkeypatch.setattr(storm, "FAULTS", {name: FAULTS[name] for name in ("leave", "power")})
-    unsent = {tag for tag in WRITES if "volumes" in FEATURES or not tag.startswith("volumes.")}
+    unsent = set(WRITES)
 
     def note(message: object) -> None:
         if (declaration := by_class(type(message))) is not None:
             unsent.discard(declaration.tag)
 
-    async def story(world: World) -> None:
+    async def story(features: str, world: World) -> None:
         world.checkers.on_message.append(note)
-        await Storm(1, 2, 0.5, ALL, is_brief=True)(world)
+        await Storm(1, 2, 0.5, features, is_brief=True)(world)
 
-    for seed in SEEDS:
-        outcome = run_world(seed, story)
+    for seed, features in zip(SEEDS, cycle(SUBSETS), strict=False):
+        outcome = run_world(seed, partial(story, features))
         assert outcome.violations == [], f"seed {seed}"
         if "manager unlocked" in outcome.probes:  # a locked daemon answers it before any actor runs
             unsent.discard("node.unlock")

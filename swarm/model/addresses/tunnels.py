@@ -6,6 +6,7 @@ ports and addresses, so both keys can be in use while one replaces the other.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from ipaddress import IPv6Address, IPv6Network, ip_address
 
 from swarm.model.addresses.mesh import NODES, TUNNEL_DEVICES, TUNNEL_PORTS, tunnel_address
@@ -40,6 +41,7 @@ def tunnel_addresses(node: NodeNumber) -> tuple[str, ...]:
     return (*addresses_of(node, 1), *addresses_of(node, 2))
 
 
+@lru_cache(maxsize=4096)  # every check of the tunnels asks for the addresses of all nodes
 def addresses_of(node: NodeNumber, generation: int) -> tuple[str, str]:
     """The node's IPv4 and IPv6 address on that device."""
     return tunnel_address(node, generation), str(NODES_6[(generation % 2) * 256 + node])
