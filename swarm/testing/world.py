@@ -382,7 +382,11 @@ async def _run_story(seed: str, story: Callable[[World], Awaitable[None]], level
             nursery.start_soon(watch_leader_scopes, world.nodes, world.checkers.fail)
             try:
                 await story(world)
-            except SwarmError as error:
+            except* SwarmError as group:  # a story's own nursery wraps it
+                error: BaseException = group
+                while isinstance(error, BaseExceptionGroup):
+                    error = error.exceptions[0]
+                assert isinstance(error, SwarmError), "the group holds nothing else"
                 world.checkers.fail(f"the story ended with {error.code.value}: {error.text}")
             finally:
                 for name in world.nodes:

@@ -9,6 +9,7 @@ from pkgutil import resolve_name
 import pytest
 import trio
 
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import heal
 from swarm.testing.sim.machine import Level
 from swarm.testing.world import World, run_world
@@ -101,3 +102,12 @@ def test_a_daemon_whose_stop_is_under_way_when_the_faults_end_is_started_again()
         await world.converge(60)
 
     assert run_world("stopping", story).violations == []
+
+
+def test_error_inside_a_nursery_fails_the_seed_and_not_the_whole_run() -> None:
+    async def story(world: World) -> None:
+        async with trio.open_nursery():
+            raise SwarmError(ErrorCode.PRECONDITION, "refused")
+
+    (violation,) = run_world("nested", story).violations
+    assert violation.endswith("the story ended with precondition: refused")

@@ -56,6 +56,7 @@ from swarm.wire.messages.control import (
     UpdateService,
     WatchService,
 )
+from tests.sim.plots import until_done
 from tests.sim.storm import limits, locking, poison
 from tests.sim.storm.disasters import founded_anew, restored, take_backup
 from tests.sim.storm.features.base import Action, NothingToPickError, Story
@@ -168,7 +169,7 @@ class Storm:
             await self._heal_features()
             # It wants no tasks, so that all is what was declared though the orchestrators fail on it. Its number is none of the
             # storm's, whose poison may still be there.
-            await world.ask(manager(world), CreateService(poison.poisonous("orchestrator", POISON_MAX + 1, replicas=0)))
+            await self._create_after_healing(world, poison.poisonous("orchestrator", POISON_MAX + 1, replicas=0))
             await world.converge(CONVERGE_S)
             nursery.cancel_scope.cancel()
         if not self.is_brief:
@@ -176,6 +177,15 @@ class Storm:
         self.registers.judge(world)
         for feature in features:
             await feature.check()
+
+    async def _create_after_healing(self, world: World, spec: ServiceSpec) -> None:
+        """Create a service, with retries: a lone manager needs a moment to notice that its disk is no longer full."""
+
+        async def create() -> None:
+            if world.checkers.store.service_named(spec.name) is None:
+                await world.ask(manager(world), CreateService(spec))
+
+        await until_done(world, create)
 
     async def _use_healed_cluster(self, world: World) -> None:
         """Check that the healed cluster still creates and updates services, drains a node and survives the loss of one."""
