@@ -14,6 +14,7 @@ class FolderEngine:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.users: list[str] = []
+        self.containers: dict[str, dict[str, Any]] = {}
 
     def _describe(self, name: str) -> dict[str, Any]:
         return {"Name": name, "Driver": "local", "Mountpoint": str(self.root / name / "_data")}
@@ -37,6 +38,9 @@ class FolderEngine:
 
     async def find_volume(self, name: str) -> str:
         return str(self.root / name / "_data") if (self.root / name).is_dir() else ""
+
+    async def inspect_container(self, container: str) -> dict[str, Any] | None:
+        return self.containers.get(container)
 
     async def volume_users(self, name: str, except_services: Collection[str] = ()) -> list[str]:
         return [user for user in self.users if ".lost-" not in name and user.partition(".")[0] not in except_services]

@@ -380,3 +380,41 @@ async def test_adopted_volume_is_replicated_on_top_of_its_unmarked_replica(
         replicas = procedures.list_replicas(holder, "data")
         assert [(one.snapshot, one.generation) for one in replicas] == [("m1", None), ("m2", generation)]
         assert (tmp_path / "there/data/_copy-m2/table").stat().st_nlink == 2, "an unchanged file is not sent again"
+
+
+def describe_container(status: str, *, interval_s: int = 0, is_paused: bool = False) -> dict[str, Any]:
+    """Return the engine's description of a running container with a health check."""
+    state = {"Status": "paused" if is_paused else "running", "Health": {"Status": status}}
+    return {"State": state, "Config": {"Healthcheck": {"Interval": interval_s * 10**9}}}
+
+
+@pytest.mark.parametrize("status", ["starting", "unhealthy"])
+async def test_round_waits_for_a_health_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: str) -> None:
+    monkeypatch.setattr(module, "PROBE_POLL_S", 0.01)
+    async with pair(tmp_path) as them, trio.open_nursery() as nursery:
+        them.here.containers["db.1.x"] = describe_container(status)
+        nursery.start_soon(them.copy, "m1")
+        await trio.sleep(0.5)
+        assert them.here.pauses == 0 and len(them.asked) == 1, "neither a pause nor a pass comes before the probe"
+        them.here.containers["db.1.x"] = describe_container("healthy")
+    assert them.here.pauses == 1 and "_copy-m1" in them.kept()
+
+
+@pytest.mark.parametrize(
+    ("container", "limit_s"),
+    [
+        (describe_container("unhealthy"), 0.05),
+        (describe_container("unhealthy", interval_s=300), 75.0),
+        (describe_container("unhealthy", is_paused=True), 75.0),
+        ({"State": {"Status": "running"}, "Config": {}}, 75.0),
+    ],
+    ids=["never healthy", "long interval", "paused", "no health check"],
+)
+async def test_round_proceeds_without_a_probe(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, container: dict[str, Any], limit_s: float
+) -> None:
+    monkeypatch.setattr(module, "PROBE_WAIT_S_MAX", limit_s)
+    async with pair(tmp_path) as them:
+        them.here.containers["db.1.x"] = container
+        with trio.fail_after(30):
+            assert "error" not in await them.copy("m1")

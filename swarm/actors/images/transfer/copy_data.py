@@ -74,6 +74,11 @@ LONG_PAUSE_S = 2.0
 """A round that fails after such a pause is given up too."""
 LATE_PAUSE_S = 60.0
 """For how long a pause call that got no answer may still take effect."""
+PROBE_INTERVAL_S_MAX = 60.0
+"""A round does not wait for a health check whose interval is longer."""
+PROBE_WAIT_S_MAX = 75.0
+"""The longest wait for health probes. It must stay below the target's timeout, `volume_data.SILENCE_S`."""
+PROBE_POLL_S = 1.0
 GIVEN_UP_STATUS = 422
 NOT_ORDERED = "no copy of these volumes is made now"
 """The refusal of an unknown ticket. Targets recognize it by its text, which earlier releases send too."""
@@ -155,6 +160,8 @@ class MomentCopies:
             return Refusal(403, dict(self._obstacles.values()).get(ticket, NOT_ORDERED))
         if request.value("hold") or request.value("origins"):
             try:
+                if request.value("origins"):
+                    await self._wait_for_probes(given)
                 paused_s = await self._hold(given) if request.value("hold") else 0.0
                 # After the pause, since a volume without containers may be deleted while it is read.
                 origins = await self._origins(given)
@@ -190,6 +197,18 @@ class MomentCopies:
             await self._volumes.run(partial(procedures.check_source, volume=name, generation=generation))
             origins[name] = await threads.run_sync(kept_copies.origin, place, fresh)
         return origins
+
+    async def _wait_for_probes(self, given: Given) -> None:
+        """Wait until the containers have passed a health probe since their start or their last pause.
+
+        The engine restarts its probe timer at each unpause. If rounds were more frequent than probes, no probe would ever run: a
+        new task would never become healthy, and a hung one would never be replaced. The wait comes before the round's passes, so
+        that what is written meanwhile does not lengthen the pause.
+        """
+        with trio.move_on_after(PROBE_WAIT_S_MAX):
+            for user in await self._users(given):
+                while _awaits_probe(await self._engine.inspect_container(user)):  # noqa: ASYNC110
+                    await trio.sleep(PROBE_POLL_S)
 
     async def _hold(self, given: Given) -> float:
         """Take a snapshot of what has changed, and return the seconds for which containers were paused."""
@@ -403,3 +422,12 @@ def _map_generations(order: Mapping[str, Any]) -> dict[str, Any]:
 
 def _target(order: Mapping[str, Any], query: Mapping[str, object]) -> str:
     return f"{PREFIX}{order['ticket']}?{urlencode(query)}"
+
+
+def _awaits_probe(container: Mapping[str, Any] | None) -> bool:
+    """Return whether an inspected container has a probe due soon. A pause sets the status to "unhealthy" until one succeeds."""
+    if container is None or container["State"]["Status"] != "running":
+        return False
+    interval_ns = (container["Config"].get("Healthcheck") or {}).get("Interval") or 0  # 0 is the default of 30 s
+    status = (container["State"].get("Health") or {}).get("Status")
+    return status in ("starting", "unhealthy") and interval_ns <= PROBE_INTERVAL_S_MAX * 1e9

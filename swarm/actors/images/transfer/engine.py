@@ -159,6 +159,11 @@ class LocalEngine:
         others = [one for one in found if (one.get("Labels") or {}).get(LABEL_SERVICE_ID) not in except_services]
         return [str(one["Names"][0]).lstrip("/") for one in others]
 
+    async def inspect_container(self, container: str) -> dict[str, Any] | None:
+        """Return a container's description; None if the engine does not have it."""
+        answer = await self._call("GET", f"/containers/{quote(container, safe='')}/json", missing_ok=True)
+        return dict(json.loads(answer)) if answer else None
+
     async def pause(self, container: str) -> None:
         """Have none of its processes run, until `go_on`."""
         await self._call("POST", f"/containers/{quote(container)}/pause")
