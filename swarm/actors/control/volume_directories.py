@@ -37,6 +37,7 @@ from swarm.plan.volumes.directories import (
 from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.migration import cancel_move, find_moving_together, is_lost
 from swarm.plan.volumes.promotion import derive_from_choice, replace_homes
+from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep
 from swarm.plan.volumes.readiness import advise_promotion, find_problem
 from swarm.plan.volumes.users import active_tasks, unfinished_tasks
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -201,15 +202,15 @@ def prune_directories(
     view: StoreView, volume: Volume, request: PruneDirectories
 ) -> tuple[tuple[DirectoryView, ...], Group]:
     """Return the directories to delete, and the transaction that orders it."""
-    _check_primary_is_sound(view, volume)
+    if why := find_prune_obstacle(view, volume):
+        raise SwarmError(ErrorCode.PRECONDITION, f"nothing of volume {volume.name} can be deleted now: {why}")
     if request.directories:
         chosen = [_find_by_id(view, volume, id) for id in dict.fromkeys(request.directories)]
         for directory in chosen:
-            if why := _find_reason_to_keep(volume, directory):
+            if why := find_reason_to_keep(volume, directory):
                 raise SwarmError(ErrorCode.PRECONDITION, f"directory {format_directory_id(view, directory)} {why}")
     else:
-        included = [one for one in volume.directories if classify_directory(volume, one) is Relation.INCLUDED]
-        chosen = [one for one in included if not _find_reason_to_keep(volume, one)]
+        chosen = find_obsolete_directories(volume)
     added = {
         (one.node_id, one.location): Deletion(one.node_id, one.location, one.token, bool(request.directories))
         for one in chosen
@@ -217,32 +218,3 @@ def prune_directories(
     earlier = [one for one in volume.deletions if (one.node_id, one.location) not in added]
     after = volume if request.is_dry_run else evolve(volume, deletions=(*earlier, *added.values()))
     return tuple([describe_directory(view, after, one) for one in chosen]), store_volume(volume, after)
-
-
-def _check_primary_is_sound(view: StoreView, volume: Volume) -> None:
-    """Refuse to delete anything while it may be the best data that is left."""
-    problem = find_problem(view, volume)
-    why = "" if problem is None else problem.text
-    if volume.move is not None or volume.copies.recovery is not None or any(home.promotion for home in volume.homes):
-        why = why or "its data is being moved or replaced"
-    if not volume.homes or any(is_lost(view.node(id)) for id in volume.nodes):
-        why = why or "its primary node is not available"
-    if why:
-        raise SwarmError(ErrorCode.PRECONDITION, f"nothing of volume {volume.name} can be deleted now: {why}")
-
-
-def _find_reason_to_keep(volume: Volume, directory: Directory) -> str:
-    if directory.is_mounted_path and directory.node_id in volume.nodes:
-        return "is the primary"
-    if directory.marker.role is DirectoryRole.OPAQUE:
-        return "is not managed by its node; use `docker volume rm` there"
-    if any(is_primary_of(directory, home.generation) for home in volume.homes):
-        return "has the primary's generation, and may be the same disk"
-    copies = volume.copies
-    holders = {copy.node_id for copy in copies.kept} | ({copies.round.target} if copies.round else set())
-    is_replica = directory.marker.role is DirectoryRole.REPLICA or directory.marker.snapshot in [
-        it.moment for it in copies.kept
-    ]
-    if is_replica and not directory.set_aside_as and directory.node_id in holders:
-        return f"is a current replica; `swarm volume update {volume.name} --copies 0` releases it"
-    return ""

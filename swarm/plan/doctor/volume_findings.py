@@ -20,6 +20,7 @@ from swarm.plan.schedule.by_volume import by_stay
 from swarm.plan.volumes.directories import Relation, classify_directory, find_conflicts
 from swarm.plan.volumes.explain import loss_of, span
 from swarm.plan.volumes.failover import lost_home
+from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle
 from swarm.plan.volumes.readiness import find_problem
 from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.plan.volumes.replication import trouble
@@ -105,14 +106,8 @@ def _suggest_cleanup(view: StoreView, volume: Volume) -> Iterator[Finding]:
         text = f"has unrelated data of the same name on {listed(_names(view, separate))}, which no task uses"
         yield _build_finding(view, volume.name, text, separate, is_suggestion=True)
 
-    if volume.move or volume.copies.recovery or lost_home(view, volume) or any(home.promotion for home in volume.homes):
-        return  # `volume prune` would refuse.
-    # Snapshots on a holder are its current and its previous replica, which `volume prune` keeps.
-    holders = {copy.node_id for copy in volume.copies.kept} | {round.target for round in [volume.copies.round] if round}
-    obsolete = [
-        one for one, how in related if how is Relation.INCLUDED and not (one.marker.snapshot and one.node_id in holders)
-    ]
-    if obsolete:
+    obsolete = [one for one in find_obsolete_directories(volume) if not one.is_empty]
+    if obsolete and not find_prune_obstacle(view, volume):
         nodes, size_bytes = {one.node_id for one in obsolete}, sum(one.size_bytes for one in obsolete)
         amount = f"{size(size_bytes)} of " if size_bytes else ""
         text = f"has {amount}obsolete data on {listed(_names(view, nodes))}"
