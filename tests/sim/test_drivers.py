@@ -6,9 +6,12 @@ from functools import partial
 
 import pytest
 import trio
+from attrs import evolve
 
+from swarm.model.ids import Instant
 from swarm.model.specs import DriverVolumeSpec
-from swarm.model.states import Availability
+from swarm.model.states import Availability, ClaimStep
+from swarm.plan.drivers.steps import advanced
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.driver_volumes import CreateDriverVolume
@@ -46,3 +49,20 @@ def test_daemon_that_lost_its_task_record_does_not_unmount_under_the_task(is_sta
         await world.converge(60, stays_s=1)
 
     holds("lost record", story)
+
+
+def test_task_that_arrives_as_the_release_begins_gets_the_volume() -> None:
+    """The node kept the volume mounted for the task, and the task waited for the release: neither went on."""
+
+    async def story(world: World) -> None:
+        Storage(world).is_calm = True
+        await world.boot(1, 0)
+        await world.ask("m1", CreateDriverVolume(DriverVolumeSpec("data", DRIVER)))
+        await world.ask("m1", CreateService(database("1", "data")))
+        await world.converge(60, stays_s=1)
+        volume = world.checkers.store.volumes.of_drivers.named("data")
+        releasing = evolve(volume, claims=(evolve(volume.claims[0], step=ClaimStep.RELEASING),))
+        after = advanced(world.checkers.store, releasing, Instant(0.0), world.entropy)
+        assert [claim.step for claim in after.claims] == [ClaimStep.ATTACHED]
+
+    holds("late task", story)

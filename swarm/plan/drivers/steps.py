@@ -130,7 +130,7 @@ def _is_unmade(volume: DriverVolume, able: Abilities | None) -> bool:
 
 
 def _moved(
-    view: StoreView, volume: DriverVolume, claim: Claim, used: Mapping[NodeId, object], able: Abilities
+    view: StoreView, volume: DriverVolume, claim: Claim, used: Mapping[NodeId, list[Task]], able: Abilities
 ) -> Claim | None:
     """A claim after its next step; None once it is gone."""
     if volume.call is not None and volume.call.claim == claim.node_id:
@@ -142,6 +142,10 @@ def _moved(
         step = ClaimStep.RELEASING
     elif claim.node_id not in used and step is ClaimStep.RELEASING and _is_given_up(node, able):
         step = ClaimStep.DETACHING
+    elif step is ClaimStep.RELEASING and any(task.is_live for task in used.get(claim.node_id, ())):
+        # A task arrived as the release began. The node may already have mounted the volume for it and then never releases it,
+        # while the task waits for the release to end. The disk is still attached, and a late report of a release is ignored.
+        step = ClaimStep.ATTACHED
     if step is ClaimStep.DETACHING and not able.attaches:
         return None
     return claim if step is claim.step else evolve(claim, step=step, trouble=None, error="")
