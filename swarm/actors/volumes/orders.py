@@ -20,6 +20,7 @@ from swarm.plan.networks.directory import address_of
 from swarm.plan.volumes.admission import is_promotion_due
 from swarm.plan.volumes.directories import find_conflicts, find_directory, writes_markers
 from swarm.plan.volumes.failover import day_of, returned
+from swarm.plan.volumes.pruning import find_prune_obstacle
 from swarm.plan.volumes.readiness import is_unused
 from swarm.wire.addresses import join_address
 from swarm.wire.messages import volume_moves as api
@@ -78,7 +79,8 @@ def _order_marking(view: StoreView, volume: Volume) -> Iterator[tuple[NodeId, Or
         if home.node_id and has_data and is_promotion_due(view, volume, home):
             yield home.node_id, build_promotion_order(volume.name, home)
     for deletion in volume.deletions:
-        if not deletion.error:
+        # The node may return long after the request, when the primary that justified it is gone.
+        if not deletion.error and not find_prune_obstacle(view, volume):
             yield deletion.node_id, api.DeleteTask(volume.name, deletion.location, deletion.token, deletion.is_forced)
     if conflicts := find_conflicts(volume):
         yield from ((id, volume.name) for id in (*volume.nodes, *(one.node_id for one in conflicts)))

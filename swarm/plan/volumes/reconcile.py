@@ -187,10 +187,10 @@ def _confirm_promotion(volume: Volume, home: Home) -> Home:
     marker = directory.marker
     if directory.token == home.generation.token:
         return evolve(home, promotion=None)
+    if marker.role is DirectoryRole.OPAQUE and promotion.source in (PromotionSource.NEW, PromotionSource.EMPTY):
+        return evolve(home, generation=None, promotion=None)  # the node has created the volume, and cannot mark it
     if promotion.source is not PromotionSource.NEW:
         return home
-    if marker.role is DirectoryRole.OPAQUE:
-        return evolve(home, generation=None, promotion=None)
     if marker.role is not DirectoryRole.PRIMARY or marker.generation is None:
         return home
     # The node found a primary that it had not reported, as when two nodes share an engine.

@@ -340,7 +340,7 @@ def promote(
         raise VolumeError(f"{_describe(volume, promotion.location)} is not on this node")
     if not is_existing or promotion.location:
         found = storage.find_volume(volume) or storage.create_volume(volume, labels)
-        if found.is_opaque and promotion.source is PromotionSource.NEW:
+        if found.is_opaque and (promotion.source is PromotionSource.NEW or (not is_existing and chosen is None)):
             return
     folder, primary = _require(storage, volume), StoredMarker(Marker(DirectoryRole.PRIMARY, generation))
     with storage.lock(volume):

@@ -1,0 +1,39 @@
+"""What the leader does when a volume's directory cannot be read, or its primary is lost during an operation."""
+
+from __future__ import annotations
+
+from swarm.actors.control.volume_directories import promote_directory, prune_directories
+from swarm.model.states import NodeState
+from swarm.model.volume_markers import Marker
+from swarm.wire.messages.volumes import PromoteDirectory, PruneDirectories
+from tests.plan.volumes.marker_world import OPAQUE, SUPERSEDED, MarkerWorld, started
+
+
+def test_pending_deletion_waits_while_the_primary_is_lost():
+    world = started()
+    world.move("w2")
+    world.held.add("deletions")
+    world.apply(prune_directories(world.store, world.volume(), PruneDirectories("data"))[1])
+    world.silent.add("w2")
+    world.set_node("w2", state=NodeState.DOWN)
+    world.held.clear()
+    world.pass_time(1)
+    assert world.marker("w1").role is SUPERSEDED
+    world.silent.clear()
+    world.set_node("w2", state=NodeState.READY)
+    world.pass_time(1)
+    assert world.marker("w1") is None
+
+
+def test_daemon_that_cannot_mark_starts_empty_when_told_to():
+    world = MarkerWorld()
+    world.put("w1", Marker(OPAQUE))
+    world.start_on("w1")
+    world.disks["w1"].clear()
+    world.restart_task()
+    world.held.add("promotions")
+    request = PromoteDirectory("data", "w1", is_empty=True)
+    world.apply(promote_directory(world.store, world.volume(), request, world.ids))
+    world.put("w1", Marker(OPAQUE))  # the order creates the volume, but cannot mark it
+    world.pass_time(30)
+    assert world.where() == ["w1"]
