@@ -86,6 +86,8 @@ class DirectoryRole(StrEnum):
     """The engine has the volume, but it has no marker: an earlier release or a user created it."""
     OPAQUE = "opaque"
     """The engine has the volume, but the daemon cannot mark it: it is not root, or the volume has a driver or options."""
+    UNREADABLE = "unreadable"
+    """Reading the volume's folder has failed. The store keeps the generation that the node reported before."""
 
 
 @frozen(weakref_slot=False)

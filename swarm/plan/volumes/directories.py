@@ -105,7 +105,8 @@ def find_conflicts(volume: Volume) -> list[Directory]:
     return [
         one
         for one in volume.directories
-        if one.marker.role is DirectoryRole.PRIMARY
+        if one.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.UNREADABLE)
+        and one.is_mounted_path
         and (generation := one.marker.generation) is not None
         and any(generation.volume_id == other.volume_id for other in current)
         and all(generation.token != other.token for other in current)
@@ -116,6 +117,8 @@ def find_conflicts(volume: Volume) -> list[Directory]:
 def classify_directory(volume: Volume, directory: Directory) -> Relation:
     """Return how a directory relates to the volume's primary."""
     marker, generation = directory.marker, directory.marker.generation
+    if marker.role is DirectoryRole.UNREADABLE:
+        return Relation.UNKNOWN
     current = [home.generation for home in volume.homes if home.generation is not None]
     home = next((home for home in volume.homes if home.node_id == directory.node_id), None)
     if (

@@ -71,13 +71,17 @@ def check_verification(view: StoreView, volume: Volume) -> Problem | None:
     if volume.verification is None:
         return None
     awaited = volume.verification.awaited
-    names = sorted(
-        {*(one.hostname for one in awaited), *(node_name(view, it.id) for it in find_unreported_nodes(view))}
-    )
+    unreadable = [one.node_id for one in volume.directories if one.marker.role is DirectoryRole.UNREADABLE]
+    unknown = [*unreadable, *(node.id for node in find_unreported_nodes(view))]
+    names = sorted({*(one.hostname for one in awaited), *(node_name(view, id) for id in unknown)})
     if not names:
         return None
     text = f"volume {volume.name} may have changed since the restored backup: waiting for a report from {listed(names)}"
     nodes = [view.node(one.node_id) for one in awaited]
+    if unreadable:
+        return Problem(
+            text, f"repair the directories that are listed as unreadable; or {advise_promotion(volume.name)}"
+        )
     if all(node is not None and node.status.state is not NodeState.DOWN for node in nodes):
         return Problem(text)
     return Problem(text, f"start or rejoin the missing nodes; or {advise_promotion(volume.name)}")
@@ -103,13 +107,18 @@ def _check_home(view: StoreView, volume: Volume, home: Home) -> Problem | None:
     if not home.node_id:
         text = f"the newest data of volume {name} is on no node that has reported"
         return Problem(text, f"start or rejoin the node that has it; or {promote}")
-    if not has_reported(view.node(home.node_id)):
+    node = view.node(home.node_id)
+    if node is None or not has_reported(node):
         return None
     if home.promotion is not None:
         if not home.promotion.error:
             return None
         return Problem(f"node {home.hostname} cannot prepare volume {name}: {home.promotion.error}", promote)
     directory = find_directory(volume, home.node_id)
+    if directory is not None and directory.marker.role is DirectoryRole.UNREADABLE:
+        if node.status.state is NodeState.DOWN:
+            return None  # a failing disk often takes its node down, and that must not prevent the failover
+        return Problem(f"node {home.hostname} cannot read volume {name}", f"repair its disk; or {promote}")
     if _holds_current_data(view, volume, home, directory):
         return None
     if directory is None or (directory.marker.generation is None and directory.is_empty):

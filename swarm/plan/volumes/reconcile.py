@@ -75,6 +75,8 @@ def replace_directories(volume: Volume, node_id: NodeId, reported: Iterable[Dire
     fresh: dict[str, Directory] = {}
     for directory in reported:
         old = find_directory(volume, node_id, directory.location)
+        if old is not None and directory.marker.role is DirectoryRole.UNREADABLE:
+            directory = evolve(directory, marker=evolve(directory.marker, generation=old.marker.generation))
         if old is not None and old.marker == directory.marker and not directory.written_at:
             directory = evolve(directory, size_bytes=old.size_bytes, written_at=old.written_at)
         fresh[directory.location] = evolve(directory, node_id=node_id)
@@ -174,7 +176,8 @@ def _find_unmarked_namesake(view: StoreView, volume: Volume, home: Home) -> Home
     for directory in volume.directories:
         node = view.node(directory.node_id)
         is_namesake = node is not None and node.description.hostname == home.hostname
-        if is_namesake and directory.is_mounted_path and not directory.is_empty:
+        has_data = not directory.is_empty and directory.marker.role is not DirectoryRole.UNREADABLE
+        if is_namesake and directory.is_mounted_path and has_data:
             return evolve(home, node_id=directory.node_id)
     return home
 

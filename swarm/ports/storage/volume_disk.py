@@ -218,8 +218,11 @@ class DiskVolumeStorage:
             disk.sync_file_system(str(folder / DATA))
 
     def is_empty(self, volume: str, name: str) -> bool:
-        with os.scandir(self._path(volume, name)) as entries:
-            return next(entries, None) is None
+        try:
+            with os.scandir(self._path(volume, name)) as entries:
+                return next(entries, None) is None
+        except PermissionError:
+            return False  # with a rootless engine, a container's user may own the directory
 
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
         # A write sets both times. A rename sets only ctime, and mtime alone may come from another machine's clock.

@@ -87,19 +87,22 @@ def scan(
 
     The directories of the volumes in `measured` are measured. With a cache, so are all others but PRIMARY and UNMARKED ones, and
     each only once per marker. `is_quick` leaves out the measurements that the cache does not have.
+
+    A scan of all volumes reports one that fails as UNREADABLE, so that it does not block the others.
     """
     found: list[Directory] = []
     listed = sorted(storage.list_volumes(), key=lambda one: one.name)
     for one in listed:
         if volumes is not None and one.name not in volumes and rules.parse_set_aside_name(one.name) not in volumes:
             continue
-        if one.is_anonymous and volumes is None and not _has_marked_data(storage, one):
-            continue
         if one.is_opaque:
-            found.append(Directory(one.name, Marker(DirectoryRole.OPAQUE)))
+            if volumes is not None or not one.is_anonymous:
+                found.append(Directory(one.name, Marker(DirectoryRole.OPAQUE)))
             continue
         folder = _Folder(storage, one.name)
         try:
+            if one.is_anonymous and volumes is None and not _has_marked_data(storage, one):
+                continue
             with storage.lock(one.name):
                 directories = folder.scan(cache)
             # Not under the lock: walking a large tree would hold up moves and task starts.
@@ -109,6 +112,11 @@ def scan(
         except FileNotFoundError:
             if storage.find_volume(one.name) is not None:
                 raise
+        except OSError:
+            if volumes is not None:
+                raise
+            origin = rules.parse_set_aside_name(one.name)
+            found.append(Directory(origin or one.name, Marker(DirectoryRole.UNREADABLE), one.name if origin else ""))
     if cache is not None and volumes is None:
         present = {(one.set_aside_as or one.volume, _directory_name(one)) for one in found}
         cache.measurements = {key: entry for key, entry in list(cache.measurements.items()) if key in present}
@@ -403,7 +411,7 @@ def _require(storage: VolumeStorage, volume: str) -> _Folder:
 
 def _has_marked_data(storage: VolumeStorage, volume: EngineVolume) -> bool:
     """A service may name a volume that the engine once created as an anonymous one."""
-    return not volume.is_opaque and storage.read_note(volume.name, marker_name(DATA)) is not None
+    return storage.read_note(volume.name, marker_name(DATA)) is not None
 
 
 def _directory_name(directory: Directory) -> str:
@@ -502,8 +510,8 @@ class _Folder:
                 return directory
             try:
                 entry = known[self.volume, name] = stamp, self._storage.measure(self.volume, name)
-            except FileNotFoundError:
-                return directory  # it was moved or deleted just now
+            except OSError:
+                return directory  # it was moved or deleted just now, or has a file that this process cannot read
         return evolve(directory, size_bytes=entry[1].size_bytes, written_at=entry[1].written_at)
 
     def _is_written_after_marker(self) -> bool:

@@ -24,7 +24,7 @@ from swarm.plan.volumes.restore import require_verification
 from swarm.wire.messages.volumes import SetCopies
 from tests.plan.volumes.world import World, database
 
-PRIMARY, REPLICA, INCOMING, SUPERSEDED, UNMARKED, OPAQUE = DirectoryRole
+PRIMARY, REPLICA, INCOMING, SUPERSEDED, UNMARKED, OPAQUE, UNREADABLE = DirectoryRole
 
 
 class MarkerWorld(World):

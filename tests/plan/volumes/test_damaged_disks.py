@@ -6,7 +6,7 @@ from swarm.actors.control.volume_directories import promote_directory, prune_dir
 from swarm.model.states import NodeState
 from swarm.model.volume_markers import Marker
 from swarm.wire.messages.volumes import PromoteDirectory, PruneDirectories
-from tests.plan.volumes.marker_world import OPAQUE, SUPERSEDED, MarkerWorld, started
+from tests.plan.volumes.marker_world import OPAQUE, SUPERSEDED, UNREADABLE, MarkerWorld, started
 
 
 def test_pending_deletion_waits_while_the_primary_is_lost():
@@ -37,3 +37,42 @@ def test_daemon_that_cannot_mark_starts_empty_when_told_to():
     world.put("w1", Marker(OPAQUE))  # the order creates the volume, but cannot mark it
     world.pass_time(30)
     assert world.where() == ["w1"]
+
+
+def make_unreadable(world, node):
+    """Return the node's disk as it was."""
+    before, world.disks[node] = world.disks[node], {}
+    world.put(node, Marker(UNREADABLE))
+    return before
+
+
+def test_unreadable_primary_is_a_problem_until_it_can_be_read():
+    world = started()
+    disk = make_unreadable(world, "w1")
+    world.restart_task()
+    assert world.where() == [] and "cannot read volume data" in world.problem()
+    world.disks["w1"] = disk
+    world.pass_time(30)
+    assert world.where() == ["w1"]
+
+
+def test_unreadable_primary_fails_over_once_its_node_is_fenced():
+    world = started()
+    world.replicate()
+    (replica,) = world.volume().copies.kept
+    make_unreadable(world, "w1")
+    world.pass_time(1)
+    world.silent.add("w1")
+    world.fence("w1")
+    assert world.where() == [replica.node_id]
+
+
+def test_restored_volume_waits_for_a_directory_that_cannot_be_read():
+    world = started()
+    backup, disk = world.volume(), dict(world.disks["w1"])
+    world.move("w2")
+    world.disks["w1"] = disk  # so only w2 knows of the move
+    make_unreadable(world, "w2")
+    world.restore(backup)
+    world.pass_time(60)
+    assert world.where() == [] and "waiting for a report from w2" in world.problem()

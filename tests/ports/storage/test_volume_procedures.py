@@ -476,3 +476,32 @@ def test_damaged_marker_is_never_a_primary(data: st.DataObject) -> None:
     torn = st.integers(0, len(text) - 2).map(lambda size: text[:size])
     damaged = decode_marker(data.draw(torn | st.text() | st.just(text.replace('"version": 1', '"version": 2'))))
     assert damaged.marker.role is DirectoryRole.SUPERSEDED and damaged.is_protected
+
+
+def fail_to_list(monkeypatch: pytest.MonkeyPatch, path: Path, code: int) -> None:
+    scandir = os.scandir
+
+    def failing(wanted: Any) -> Any:
+        if wanted == path:
+            raise OSError(code, os.strerror(code))
+        return scandir(wanted)
+
+    monkeypatch.setattr(os, "scandir", failing)
+
+
+def test_io_error_on_one_volume_does_not_hide_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Node(tmp_path, LIVE)
+    node.engine.create_volume("broken", {})
+    fail_to_list(monkeypatch, tmp_path / "broken" / DATA, errno.EIO)
+    roles = {one.volume: one.marker.role for one in procedures.scan(node.storage)}
+    assert roles == {"broken": DirectoryRole.UNREADABLE, "db": PRIMARY}
+    with pytest.raises(OSError, match="Input/output error"):
+        procedures.scan(node.storage, volumes=["broken"])
+
+
+def test_data_that_only_the_container_may_list_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With a rootless engine, the daemon owns the volume's folder, and PostgreSQL takes `_data` for itself."""
+    node = Node(tmp_path, LIVE)
+    fail_to_list(monkeypatch, tmp_path / "db" / DATA, errno.EACCES)
+    (directory,) = procedures.scan(node.storage, volumes=["db"])
+    assert directory.marker == LIVE.marker and not directory.is_empty
