@@ -17,12 +17,15 @@ from subprocess import PIPE
 
 import pytest
 
-from swarm.ports.storage import arrivals, disk, kept_copies, tree_copy, tree_files, tree_receiver
+from swarm.model.volume_markers import DirectoryRole, start_generation
+from swarm.ports.storage import arrivals, disk, kept_copies, tree_copy, tree_files, tree_receiver, volume_procedures
 from swarm.ports.storage.tree_copy import Sender
 from swarm.ports.storage.tree_receiver import Receiver
+from swarm.ports.storage.volume_disk import open_folder
 from tests.ports.storage.loop_disks import LoopDisk, mount_new_disk
 from tests.ports.storage.test_tree_copy import content, copy, shake, twins
 
+DATE = "2026-12-24"
 ACCESS_ACL, DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
 NET_BIND_SERVICE = struct.pack("<5I", 0x2000001, 1 << 10, 0, 0, 0)
 """A value of `security.capability`."""
@@ -76,6 +79,10 @@ def replicate(sender: Sender, data: Path, name: str, base: str = "") -> None:
     kept_copies.finish(data, name, "host", "origin")
 
 
+def complete_move(data: Path) -> None:
+    volume_procedures.put_move_in_place(*open_folder(data), start_generation("first"), "next", "ticket", DATE)
+
+
 # --- power loss ---------------------------------------------------------------------------------------------------------
 def test_power_loss_discards_only_unflushed_writes(loop_disk: LoopDisk) -> None:
     """Without this, the tests below could not fail."""
@@ -123,7 +130,7 @@ def test_last_pass_of_move_survives_power_loss(loop_disk: LoopDisk, tmp_path: Pa
     loop_disk.flush()
     LAST_CHANGES[change](sender.root)
     copy(sender, receiver)
-    arrivals.put_in_place(data)
+    complete_move(data)
     loop_disk.lose_power()
     assert snapshot(data) == snapshot(sender.root)
 
@@ -133,7 +140,7 @@ def test_move_of_many_files_survives_power_loss(loop_disk: LoopDisk, tmp_path: P
     for number in range(tree_receiver.FILES_SYNCED_MAX + 1):
         (sender.root / "wal" / str(number)).write_text("row")
     copy(sender, Receiver(arrivals.begin(data)))
-    arrivals.put_in_place(data)
+    complete_move(data)
     loop_disk.lose_power()
     assert snapshot(data) == snapshot(sender.root)
 
@@ -156,17 +163,21 @@ def test_promoted_replica_survives_power_loss(loop_disk: LoopDisk, tmp_path: Pat
     sender, data = Sender(make_tree(tmp_path / "source")), make_volume(loop_disk)
     (data / "stale").write_text("stale")
     replicate(sender, data, "first")
-    kept_copies.use(data, "first")
+    storage, volume = open_folder(data)
+    volume_procedures.use_replicas(storage, [volume], "first", DATE, ["next"])
     loop_disk.lose_power()
-    assert kept_copies.is_used(data, "first") and snapshot(data) == snapshot(sender.root)
+    assert snapshot(data) == snapshot(sender.root)
+    (mounted,) = [one for one in volume_procedures.scan(storage, volumes=[volume]) if one.is_mounted_path]
+    assert (mounted.marker.role, mounted.marker.successor) == (DirectoryRole.INCOMING, "next")
+    assert (loop_disk.path / f"{volume}.lost-{DATE}/_data/stale").read_text() == "stale"
 
 
 def test_quarantined_data_survives_power_loss(loop_disk: LoopDisk) -> None:
-    data, quarantine = make_tree(make_volume(loop_disk)), make_volume(loop_disk, "lost")
+    data = make_tree(make_volume(loop_disk))
     expected = snapshot(data)
-    kept_copies.set_aside(data, quarantine)
+    name = volume_procedures.set_aside(*open_folder(data), f"volume.lost-{DATE}")
     loop_disk.lose_power()
-    assert snapshot(quarantine) == expected and not kept_copies.has_data(data)
+    assert snapshot(loop_disk.path / name / "_data") == expected and not any(data.iterdir())
 
 
 def change_randomly(root: Path, draw: random.Random) -> None:
@@ -196,7 +207,7 @@ def test_random_transfers_survive_power_loss(loop_disk: LoopDisk, tmp_path: Path
                 loop_disk.flush()
             change_randomly(source, draw)
             copy(mover, receiver)
-        arrivals.put_in_place(data)
+        complete_move(data)
         loop_disk.lose_power()
         assert snapshot(data) == snapshot(source)
 
