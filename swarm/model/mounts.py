@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from pathlib import PurePosixPath
 
@@ -12,6 +13,10 @@ from swarm.model.template_text import TemplateError, Value, expand
 
 GROUP = "group:"
 """Before the name of a group of drivers' volumes, as the source of a mount."""
+_SLOT_PLACEHOLDER = re.compile(r"\{\{\s*\.Task\.Slot\s*\}\}")
+_SERVICE_PLACEHOLDER = re.compile(r"\{\{\s*\.Service\.(?:Name|ID)\s*\}\}")
+_DIGITS = re.compile(r"[0-9]+")
+_SLOT_DIGITS_MAX = 9
 _OF_THE_MACHINE = (
     "/bin", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr", "/var/log", "/var/run",
 )  # fmt: skip
@@ -89,3 +94,29 @@ def volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> dict[s
         with suppress(TemplateError):
             found[expand(source, values)] = source
     return found
+
+
+def is_plain_template(source: str) -> bool:
+    """Return whether a source has no placeholders other than the slot and the service's name or id.
+
+    The names that it yields for one service then differ only in their digits.
+    """
+    return "{{" not in _SERVICE_PLACEHOLDER.sub("", _SLOT_PLACEHOLDER.sub("", source))
+
+
+def strip_digits(name: str) -> str:
+    """Return what the volume names of all slots of a plain template have in common."""
+    return _DIGITS.sub("", name)
+
+
+def guess_slots(source: str, name: str) -> set[Slot] | None:
+    """Return a superset of the slots for which `source` yields this volume name; None if it may be any slot."""
+    if not _SLOT_PLACEHOLDER.search(source) or not is_plain_template(source):
+        return None
+    # The slot number may adjoin other digits, as in `pg17{{.Task.Slot}}`.
+    return {
+        Slot(int(digits[start : start + length]))
+        for digits in _DIGITS.findall(name)
+        for start in range(len(digits))
+        for length in range(1, min(len(digits) - start, _SLOT_DIGITS_MAX) + 1)
+    }

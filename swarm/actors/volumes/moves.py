@@ -14,6 +14,7 @@ from swarm.actors.volumes.followed import SIGN_S, WATCH_WINDOW, FollowedActor
 from swarm.actors.volumes.orders import build_promotion_order, tasks_by_node
 from swarm.actors.volumes.reports import check_directories, record_order_failure
 from swarm.model.changes import Group, Kind
+from swarm.model.ids import NodeId, Version
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_GENERATIONS
@@ -34,6 +35,9 @@ class VolumeMoves(FollowedActor[api.VolumeTasks]):
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
         self._has_orders = True
+        self._orders: dict[NodeId, api.VolumeTasks] = {}
+        self._orders_version: Version | None = None
+        """The version of the store from which `_orders` were derived."""
         self._wants_reports = False
         """Whether all managers can store generations. An older one cannot join once they do."""
 
@@ -53,8 +57,12 @@ class VolumeMoves(FollowedActor[api.VolumeTasks]):
     @on(api.FollowVolumeTasks)
     def follow(self, request: api.FollowVolumeTasks, turn: StreamTurn[api.VolumeTasks]) -> None:
         """Send the node its orders from now on."""
-        self._add_follower(self._caller(turn), turn.sink)
-        self._send_orders(self._local())
+        node, view = self._caller(turn), self._local()
+        self._add_follower(node, turn.sink)
+        if view.version == self._orders_version:  # all nodes follow a new leader at once
+            self._send_orders_to([node])
+        else:
+            self._send_orders(view)
 
     def _repeat_orders(self) -> None:
         self._sent.clear()
@@ -62,11 +70,14 @@ class VolumeMoves(FollowedActor[api.VolumeTasks]):
         self.after(SIGN_S, self._repeat_orders)
 
     def _send_orders(self, view: StoreView) -> None:
-        orders = tasks_by_node(view)
-        self._has_orders = bool(orders)
+        self._orders, self._orders_version = tasks_by_node(view), view.version
+        self._has_orders = bool(self._orders)
         self._wants_reports = self._wants_reports or managers_support(view, VOLUME_GENERATIONS)
-        nothing = api.VolumeTasks(wants_report=self._wants_reports)
-        for node in list(self._followers):
+        self._send_orders_to(list(self._followers))
+
+    def _send_orders_to(self, nodes: list[NodeId]) -> None:
+        orders, nothing = self._orders, api.VolumeTasks(wants_report=self._wants_reports)
+        for node in nodes:
             self._send(node, evolve(orders[node], wants_report=self._wants_reports) if node in orders else nothing)
 
     @on(api.ReportDirectories)

@@ -91,7 +91,7 @@ def _order_move(view: StoreView, volume: Volume) -> Iterator[tuple[NodeId, Order
     if move is None or volume.homes[0].promotion is not None:
         return
     generation, address = volume.homes[0].generation, _find_transfer_address(view, move.source)
-    services = tuple(view.volumes.services(volume.name, *view.volumes.templates()))
+    services = tuple(view.volumes.find_candidates(volume.name))
     successor = move.successor if writes_markers(view.node(move.target)) else ""
     order = api.VolumeTask(volume.name, move.ticket, move.step, "", generation, successor, services)
     if move.is_whole and generation is not None and move.successor:

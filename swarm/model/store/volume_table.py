@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from swarm.model.ids import ServiceId
-from swarm.model.mounts import local_volumes
+from swarm.model.ids import ServiceId, Slot
+from swarm.model.mounts import guess_slots, is_plain_template, local_volumes, strip_digits, volume_names
 from swarm.model.objects import Revision, Volume
 from swarm.model.specs import ContainerSpec
 from swarm.model.store.driver_volumes import DriverVolumeTable
@@ -16,7 +16,7 @@ from swarm.model.store.users import Users, put_user
 class VolumeTable:
     """All volumes whose place is known."""
 
-    __slots__ = ("_followers", "_templates", "_users", "_volumes", "of_drivers")
+    __slots__ = ("_followers", "_stems", "_templates", "_users", "_volumes", "of_drivers")
 
     def __init__(self) -> None:
         self._volumes: dict[str, Volume] = {}
@@ -25,6 +25,8 @@ class VolumeTable:
         """Revisions that mount a volume, by the mount's source, then by their store key."""
         self._templates: Users[str] = {}
         """Those of them whose source has placeholders."""
+        self._stems: Users[str | None] = {}
+        """The same revisions, by their volumes' names without digits. Under None if a template may yield any name."""
         self._followers: Users[str] = {}
         """Revisions with volumes whose tasks have the network of another service's, by the name of that one in lower case."""
         self.of_drivers = DriverVolumeTable()
@@ -46,6 +48,20 @@ class VolumeTable:
     def services(self, *sources: str) -> list[ServiceId]:
         """The ids of the services that have such revisions, sorted. Some of them may be removed."""
         return sorted({revision.service_id for source in sources for revision in self.users(source)})
+
+    def find_candidates(self, name: str) -> dict[ServiceId, set[Slot] | None]:
+        """Return the services that may mount this volume, sorted by id, each with the slots that may; None for all slots.
+
+        The result is a superset, which saves expanding the templates of every slot in the cluster.
+        """
+        found: dict[ServiceId, set[Slot] | None] = {revision.service_id: None for revision in self.users(name)}
+        for stem in (strip_digits(name), None):
+            for revision in self._stems.get(stem, {}).values():
+                for source in local_volumes(revision.spec):
+                    if "{{" in source:
+                        known, slots = found.get(revision.service_id, set()), guess_slots(source, name)
+                        found[revision.service_id] = None if known is None or slots is None else known | slots
+        return dict(sorted(found.items()))
 
     def sources(self) -> Collection[str]:
         """The sources of all stored revisions' mounts. A live view."""
@@ -74,5 +90,14 @@ class VolumeTable:
         if sources and type(runtime) is ContainerSpec:
             put_user(self._users, sources, revision, is_stored=is_stored)
             put_user(self._templates, [source for source in sources if "{{" in source], revision, is_stored=is_stored)
+            put_user(self._stems, _find_stems(revision), revision, is_stored=is_stored)
             if companion := runtime.isolation.companion:
                 put_user(self._followers, [companion.casefold()], revision, is_stored=is_stored)
+
+
+def _find_stems(revision: Revision) -> set[str | None]:
+    templates = [source for source in local_volumes(revision.spec) if "{{" in source]
+    if not all(map(is_plain_template, templates)):
+        return {None}
+    names = volume_names(revision.spec, revision.service_id, Slot(1)) if templates else {}
+    return {strip_digits(name) for name in names}

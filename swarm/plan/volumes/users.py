@@ -38,8 +38,14 @@ def active_tasks(view: StoreView, name: str) -> list[Task]:
 
 def _find_tasks(view: StoreView, name: str, matches: Callable[[Task], bool]) -> list[Task]:
     found: list[Task] = []
-    for id in view.volumes.services(name, *view.volumes.templates()):
-        for task in view.tasks_of_service(id):
+    for id, slots in view.volumes.find_candidates(name).items():
+        by_slot = view.slots_of_service(id)
+        tasks = (
+            view.tasks_of_service(id)
+            if slots is None
+            else [it for slot in sorted(slots) for it in by_slot.get(slot, ())]
+        )
+        for task in tasks:
             spec = view.spec_of(task) if matches(task) else None
             if spec is not None and name in volume_names(spec, id, task.slot):
                 found.append(task)

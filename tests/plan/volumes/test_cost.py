@@ -1,0 +1,47 @@
+"""The leader's work on one volume does not grow with the number of other volumes."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarm.model import mounts
+from swarm.model.specs import Replicated
+from swarm.plan.volumes.groups import services_using
+from swarm.plan.volumes.planner import VOLUME_KEY, VolumesMemory, VolumesPlanner
+from swarm.plan.volumes.users import active_tasks
+from tests.plan.volumes.marker_world import MarkerWorld
+from tests.plan.volumes.world import database
+
+
+def count_expansions(monkeypatch, services, replicas):
+    world = MarkerWorld()
+    for name in "abcdef"[:services]:
+        world.create(database(name, "{{.Service.Name}}-{{ .Task.Slot }}", mode=Replicated(replicas)))
+    world.run()
+    calls, expand = [], mounts.expand
+    with monkeypatch.context() as patch:
+        patch.setattr(mounts, "expand", lambda *arguments: calls.append(arguments) or expand(*arguments))
+        VolumesPlanner().plan(world.store, [VOLUME_KEY + "a-2"], VolumesMemory(), world.now, world.ids)
+    return len(calls)
+
+
+def test_reconciling_a_per_slot_volume_ignores_other_slots_and_services(monkeypatch):
+    assert 0 < count_expansions(monkeypatch, 1, 2) == count_expansions(monkeypatch, 4, 8)
+
+
+@pytest.mark.parametrize(
+    ("source", "name", "slots"),
+    [
+        ("pg17{{.Task.Slot}}0", "pg17110", [11]),
+        ("d-{{.Task.Slot}}", "d-1", [1]),
+        ("{{.Service.Name}}-7", "db-7", range(1, 12)),
+        ('{{join "-" .Service.Name .Task.Slot}}', "db-10", [10]),
+        ('{{if eq .Task.Slot "3"}}first{{else}}later{{end}}', "first", [3]),
+    ],
+)
+def test_tasks_of_a_volume_are_found_whatever_its_placeholders(source, name, slots):
+    world = MarkerWorld("w1")
+    world.create(database(source=source, mode=Replicated(11)))
+    world.run()
+    assert [task.slot for task in active_tasks(world.store, name)] == list(slots)
+    assert services_using(world.store, name) == [world.service("db")]
