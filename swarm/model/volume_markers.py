@@ -72,7 +72,7 @@ def _limit_history(entries: Iterable[str]) -> tuple[str, ...]:
 
 
 class DirectoryRole(StrEnum):
-    """What a directory of a volume is for. The first four are stored in markers; the others are only reported."""
+    """The role of a volume's directory. The first four are stored in markers; the others are only reported."""
 
     PRIMARY = "primary"
     """Tasks may use it. A node writes this role only for a generation that the store has committed."""
@@ -92,7 +92,7 @@ class DirectoryRole(StrEnum):
 
 @frozen(weakref_slot=False)
 class Marker:
-    """What a directory holds. It is flushed to the node's disk before the store hears of it."""
+    """The identity of a directory's data. It is flushed to the node's disk before the store hears of it."""
 
     role: DirectoryRole
     generation: Generation | None = None

@@ -22,7 +22,7 @@ class Home:
     is_given_up: bool = False
     """Whether the node was removed by force, or is off, as an operator says."""
     generation: Generation | None = None
-    """What the node's marker must say before a task starts. None on nodes that write no markers, and before adoption."""
+    """The marker must have it before a task starts. None on nodes that write no markers, and before adoption."""
     promotion: Promotion | None = None
     """Set until the node reports a primary of `generation`."""
     is_extra: bool = False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from attrs import evolve
 
@@ -10,7 +10,7 @@ from swarm.actors.control.groups import out_of_date
 from swarm.actors.control.lookup import find_node, the_cluster
 from swarm.model.changes import Group, Update
 from swarm.model.ids import Instant, NodeId, Version
-from swarm.model.objects import Node
+from swarm.model.objects import Node, Task
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
 from swarm.model.store.node_names import node_name
@@ -72,14 +72,14 @@ def remove_node(view: StoreView, who: str, force: bool, now: Instant, *, member:
             {"hint": f"run swarm leave on it, or swarm node rm --force {name}"},
         )
     if unleased := find_unleased_tasks(view, node):
-        names = ", ".join(sorted({service.spec.name for one in unleased if (service := view.service(one.service_id))}))
+        names = _list_services(view, unleased)
         hint = f"swarm node drain {name} first"
         if node.status.state is not NodeState.READY:
             hint = f"make sure that the machine is off, then run swarm node fence {name}"
         text = f"node {name} may still run tasks that started before --at-most-one was set and have no lease: {names}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
     if running := may_run_on(view, node, now):
-        names = ", ".join(sorted({service.spec.name for one in running if (service := view.service(one.service_id))}))
+        names = _list_services(view, running)
         hint = f"swarm node drain {name} first"
         if node.status.state is not NodeState.READY:
             hint = f"try again in {SUCCESSOR_AFTER_S:.0f} s: the node kills them itself while it is cut off"
@@ -118,3 +118,7 @@ def with_new_keys(view: StoreView, names: Sequence[str]) -> tuple[Node, ...]:
     if not chosen:
         raise SwarmError(ErrorCode.PRECONDITION, "no node has a key to replace, since none has WireGuard")
     return tuple([evolve(node, tunnel_generation=node.description.tunnel_keys[-1].generation + 1) for node in chosen])
+
+
+def _list_services(view: StoreView, tasks: Iterable[Task]) -> str:
+    return ", ".join(sorted({service.spec.name for task in tasks if (service := view.service(task.service_id))}))

@@ -21,7 +21,7 @@ from swarm.plan.volumes.readiness import find_problem
 
 
 class VolumeAction(StrEnum):
-    """What happened to a volume. The values are shown to users and matched by `--filter action=`."""
+    """The kind of a volume event. The values are shown to users and matched by `--filter action=`."""
 
     CONFLICT = "conflict"
     RESOLVE = "resolve"

@@ -46,7 +46,7 @@ _STOPPED_STEPS = (MoveStep.STOPPING, MoveStep.LAST)
 
 @frozen
 class Step:
-    """What follows for volumes that move together."""
+    """The next changes for volumes that move together."""
 
     changes: Group = ()
     wake_at: Instant | None = None

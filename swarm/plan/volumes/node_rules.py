@@ -97,7 +97,7 @@ def check_start_without_leader(directories: Iterable[Directory]) -> str:
 
 
 class Displacement(Enum):
-    """What happens to the mounted path when other data takes its place."""
+    """The treatment of the mounted path when other data replaces it."""
 
     DELETE = auto()
     DELETE_IF_UNCHANGED = auto()

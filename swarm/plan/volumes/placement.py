@@ -51,7 +51,7 @@ class Stay:
     names: tuple[str, ...] = ()
     """The volumes that can be moved."""
     remedy: str = ""
-    """What an operator has to do, where waiting does not help."""
+    """The operator's remedy; empty if waiting is enough."""
     allows_drained: bool = False
     """Whether the task may start on one of `nodes` although it is drained. See `is_held_by_failed_move`."""
 

@@ -32,7 +32,7 @@ class Problem:
 
     text: str
     remedy: str = ""
-    """What an operator can do; empty if waiting is enough."""
+    """The operator's remedy; empty if waiting is enough."""
     is_conflict: bool = False
 
 

@@ -36,7 +36,7 @@ class PauseTooLong(CopyBroken):
 
 @frozen
 class Round:
-    """What a replication round knows about one volume. The defaults are those of a leader that keeps no generations."""
+    """The parameters of a replication round for one volume. The defaults are those of a leader that keeps no generations."""
 
     generation: Generation | None = None
     base: str = ""

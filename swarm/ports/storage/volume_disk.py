@@ -33,7 +33,7 @@ several hundred kilobytes free to create any file."""
 
 @frozen
 class ListedVolume:
-    """What the engine says about a volume."""
+    """The engine's description of a volume."""
 
     name: str
     data: Path | None

@@ -1,4 +1,4 @@
-"""What a node does to the directories of its volumes, in an order that is safe against a crash after any step.
+"""A node's operations on the directories of its volumes, in an order that is safe against a crash after any step.
 
 Procedures use only the primitives of `VolumeStorage`, so the simulator runs them unchanged. Each may be repeated. They raise
 `VolumeError` or `OSError`. The decisions are in `plan/volumes/node_rules.py`; `docs/design/volumes.md` has the protocol.

@@ -41,7 +41,7 @@ class Tree:
 
     writes: Writes = NO_WRITES
     flushed: Writes = NO_WRITES
-    """What a power loss would leave."""
+    """The state that would survive a power loss."""
     changed_ns: int = 0
     """By the logical clock of its disk."""
     written_at: Instant = NEVER

@@ -29,7 +29,7 @@ class VolumeView:
     problem: str = ""
     """Why no task may start with the volume; empty if tasks may."""
     remedy: str = ""
-    """What an operator can do about `problem`; empty if waiting is enough."""
+    """The operator's remedy for `problem`; empty if waiting is enough."""
 
 
 @frozen
