@@ -325,6 +325,8 @@ def _track_lost_data(view: StoreView, volume: Volume, now: Instant) -> Volume:
     )
     for directory in _find_former_primaries(volume) if is_settled else ():
         node, token = directory.node_id, directory.token
+        if not has_reported(view.node(node)):
+            continue  # a downgraded node cannot report that it has done so, and the order would repeat forever
         if not any((one.node_id, one.token, one.is_set_aside) == (node, token, False) for one in lost):
             # A machine that has rejoined replaces the entry of its former node.
             lost = [one for one in lost if one.is_set_aside or one.token != token or view.node(one.node_id)]

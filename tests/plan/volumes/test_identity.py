@@ -13,6 +13,7 @@ from swarm.model.changes import Update
 from swarm.model.copies import OnLoss
 from swarm.model.specs import EXTERNAL, Placement, ReplicatedJob
 from swarm.model.states import Availability, MoveStep, NodeState, Role, TaskState
+from swarm.model.versions import VOLUME_GENERATIONS
 from swarm.model.volume_markers import Marker, continue_generation, derive_generation, start_generation
 from swarm.plan.volumes.explain import loss_of
 from swarm.plan.volumes.failover import given_up
@@ -428,3 +429,13 @@ def test_reconciling_is_idempotent_and_never_goes_back(markers):
         after = world.volume().homes[0].generation
         assert after == before or after.descends_from(before)
         assert reconcile(world.store, world.volume(), world.now, world.ids) == world.volume()
+
+
+def test_volume_moves_off_a_node_that_was_downgraded():
+    world = started()
+    generation, node = world.volume().homes[0].generation, world.store.node("w1")
+    world.commit(Update(evolve(node, description=evolve(node.description, version=VOLUME_GENERATIONS - 1))))
+    world.held |= {"supersessions", "asides"}  # its last report stays in the store, and it marks nothing
+    world.move("w2")
+    assert world.where() == ["w2"] and world.volume().homes[0].generation.descends_from(generation)
+    assert "w1" not in tasks_by_node(world.store)
