@@ -15,7 +15,7 @@ from swarm.model.changes import Group, Kind
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, ServiceId, Slot, TaskId
 from swarm.model.mounts import local_volumes
-from swarm.model.objects import Node, Service, Task
+from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_HOMES
@@ -27,7 +27,7 @@ from swarm.plan.volumes.reconcile import reconcile
 
 CHECK_AGAIN_S = 60.0
 """Seconds between two checks whether the last manager was upgraded."""
-ALL_VOLUMES = "*"
+NODE_KEY = "node:"
 VOLUME_KEY = "volume:"
 SERVICE_KEY = "service:"
 
@@ -41,7 +41,7 @@ class VolumesMemory:
 
 
 class VolumesPlanner:
-    """Its keys are task ids, `VOLUME_KEY` with a name, `SERVICE_KEY` with an id, and `ALL_VOLUMES`."""
+    """Its keys are task ids, `VOLUME_KEY` with a name, and `SERVICE_KEY` or `NODE_KEY` with an id."""
 
     name = "volumes"
     slice_keys = 500
@@ -60,13 +60,16 @@ class VolumesPlanner:
             return (VOLUME_KEY + event.object.id,)
         if isinstance(after, Service):
             return (SERVICE_KEY + after.id,) if local_volumes(after.spec) else ()
-        return (ALL_VOLUMES,) if event.kind is Kind.NODE and event.alters(Node, _relevant_fields) else ()
+        is_relevant = event.kind is Kind.NODE and event.alters(Node, _relevant_fields)
+        return (NODE_KEY + event.object.id,) if is_relevant else ()
 
     def plan(
         self, view: StoreView, keys: Collection[str], memory: VolumesMemory, now: Instant, ids: Ids
     ) -> Plan[VolumesMemory]:
         """Reconcile the volumes behind these keys, each in its own transaction."""
-        again = tuple([VOLUME_KEY + volume.name for volume in view.volumes.all()]) if ALL_VOLUMES in keys else ()
+        nodes = {key.removeprefix(NODE_KEY) for key in keys if key.startswith(NODE_KEY)}
+        affected = [volume for volume in view.volumes.all() if _depends_on(view, volume, nodes)] if nodes else []
+        again = tuple([VOLUME_KEY + volume.name for volume in affected])
         found = _find_volumes(view, keys, memory.aside)
         if found and not memory.is_known:
             memory = VolumesMemory(memory.aside, managers_support(view, VOLUME_HOMES))
@@ -77,6 +80,14 @@ class VolumesPlanner:
             with about(mounts[0].service_id if mounts else name):
                 groups += filter(None, [_plan_volume(view, name, mounts, now, ids)])
         return Plan(memory, tuple(groups), again=again)
+
+
+def _depends_on(view: StoreView, volume: Volume, nodes: Collection[str]) -> bool:
+    """Return whether a change to one of these nodes may change the volume's record."""
+    if volume.verification is not None or any(view.node(id) is None for id in volume.nodes):
+        return True  # it waits for any node that may have its data
+    holders = (volume.homes, volume.directories, volume.copies.kept, volume.copies.lost)
+    return any(one.node_id in nodes for entries in holders for one in entries)
 
 
 def _plan_volume(view: StoreView, name: str, mounts: Iterable[LocalVolume], now: Instant, ids: Ids) -> Group:
@@ -120,4 +131,4 @@ def _is_relevant_change(before: Task | None, after: Task) -> bool:
 
 
 def _relevant_fields(node: Node) -> object:
-    return node.status.state, node.volume_report, node.fenced_at, node.description.executors
+    return node.status.state, node.volume_report, node.fenced_at, node.description.executors, node.description.version

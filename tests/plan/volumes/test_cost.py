@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from swarm.model import mounts
+from swarm.model.changes import Kind
+from swarm.model.events import Event
 from swarm.model.specs import Replicated
+from swarm.model.states import NodeState
 from swarm.plan.volumes.groups import services_using
 from swarm.plan.volumes.planner import VOLUME_KEY, VolumesMemory, VolumesPlanner
 from swarm.plan.volumes.users import active_tasks
@@ -45,3 +49,14 @@ def test_tasks_of_a_volume_are_found_whatever_its_placeholders(source, name, slo
     world.run()
     assert [task.slot for task in active_tasks(world.store, name)] == list(slots)
     assert services_using(world.store, name) == [world.service("db")]
+
+
+def test_node_event_reconciles_only_the_volumes_of_that_node():
+    world = MarkerWorld()
+    world.start_on("w1")
+    world.start_on("w2", database("other", "more"))
+    planner, memory, node = VolumesPlanner(), VolumesMemory(), world.store.node("w2")
+    down = evolve(node, status=evolve(node.status, state=NodeState.DOWN))
+    event = Event(kind=Kind.NODE, before=node, after=down)
+    plan = planner.plan(world.store, list(planner.dirty(event, memory)), memory, world.now, world.ids)
+    assert plan.again == (VOLUME_KEY + "more",)
