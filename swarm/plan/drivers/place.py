@@ -79,7 +79,9 @@ def _places(
         remedy = "" if volume.step is VolumeStep.DELETING else f"run `swarm volume update {name} --availability active`"
         return _nowhere(f"volume {name} is {state}", remedy)
     used = users(view, name)
-    others = [one for tasks in used.values() for one in tasks if one.is_live and one.id != task.id]
+    # The orchestrator waits for a stopping task of the same service, but knows nothing of another one's, as after a redeploy.
+    unfinished = [one for tasks in used.values() for one in tasks if one.id != task.id]
+    others = [one for one in unfinished if one.is_live or one.service_id != task.service_id]
     new = claimed.get(claim_key(name), ())
     if text := _taken(view, volume, writes, others, len(new)):
         return _nowhere(text, "change the service's mount" if volume.spec.sharing is Sharing.READONLY else "")

@@ -355,3 +355,17 @@ def test_a_volume_that_is_not_made_or_is_being_deleted_says_what_its_driver_said
         "being deleted",
         "being deleted: disk says INTERNAL: no disks (try 3)",
     ]
+
+
+def test_redeployed_service_waits_until_the_removed_ones_writer_has_stopped() -> None:
+    world = started()
+    (old,) = world.running("db")
+    world.stubborn.add(old.id)
+    world.remove("db")
+    world.run()
+    world.create(database())
+    world.run()
+    assert world.where() == [] and "one writer at a time" in world.error()
+    world.stubborn.clear()
+    world.run()
+    assert len(world.where()) == 1
