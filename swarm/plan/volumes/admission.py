@@ -16,7 +16,7 @@ from swarm.model.objects import Home, Node, Task, Volume
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volume_markers import Directory, DirectoryRole, Promotion, PromotionSource, start_generation
-from swarm.plan.volumes.directories import find_directory, has_reported, is_replaced, store_volume
+from swarm.plan.volumes.directories import find_directory, has_reported, is_replaced, is_unmanaged, store_volume
 from swarm.plan.volumes.placement import describe_transition, find_usable_homes, may_grow
 from swarm.plan.volumes.readiness import check_verification, find_problem, find_unreported_nodes
 from swarm.plan.volumes.reconcile import create_unlisted, reconcile, replace_directories
@@ -69,7 +69,7 @@ def admit_task(
 def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: bool) -> str:
     if transition := describe_transition(view, volume):
         return transition
-    if not volume.homes:
+    if not volume.homes or (not is_owned and is_unmanaged(volume)):
         return _check_first_use(view, volume, node, is_owned=is_owned)
     usable = find_usable_homes(view, volume)
     home = next((home for home in usable if home.node_id == node.id), None)

@@ -74,6 +74,13 @@ def find_snapshot(volume: Volume, node_id: NodeId, snapshot: str) -> Directory |
     return next((one for one in on_node if one.marker.snapshot == snapshot and one.marker.role in roles), None)
 
 
+def is_unmanaged(volume: Volume) -> bool:
+    """Return whether no home can be marked, as with a share that a user has created on each node. External mounts ignore it."""
+    mounted = [find_directory(volume, home.node_id) for home in volume.homes if home.generation is None]
+    is_opaque = [one is not None and one.marker.role is DirectoryRole.OPAQUE for one in mounted]
+    return 0 < sum(is_opaque) == len(volume.homes)
+
+
 def is_primary_of(directory: Directory | None, generation: Generation | None) -> bool:
     """Return whether the directory is marked as the primary of this generation."""
     if directory is None or generation is None:

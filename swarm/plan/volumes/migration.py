@@ -160,7 +160,9 @@ def _has_arrived(view: StoreView, volume: Volume) -> bool:
     if volume.homes[0].generation is None or not move.successor:
         return True
     if not writes_markers(view.node(move.source)):
-        return True  # it was downgraded. Its primary is an ancestor from now on, and is set aside after the next upgrade.
+        return (
+            True  # it was downgraded. Its primary is an ancestor from now on, and is set aside after the next upgrade.
+        )
     source = find_directory(volume, move.source)
     return source is not None and source.marker.successor == move.successor
 

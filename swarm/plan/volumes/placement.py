@@ -23,7 +23,7 @@ from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.states import MoveStep, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.directories import find_directory, node_of
+from swarm.plan.volumes.directories import find_directory, is_unmanaged, node_of
 from swarm.plan.volumes.readiness import Problem, find_problem
 from swarm.plan.volumes.users import (
     active_tasks,
@@ -102,6 +102,8 @@ def stay_of(
 def _restrict_nodes(view: StoreView, service: Service, volume: LocalVolume, claimed: Collection[NodeId]) -> Stay | None:
     stored = view.volumes.named(volume.name)
     if stored is not None:
+        if volume.is_external and is_unmanaged(stored):
+            return None
         if transition := describe_transition(view, stored):
             return Stay(frozenset(), transition)
         if problem := find_blocking_problem(view, stored):

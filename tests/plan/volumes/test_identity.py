@@ -439,3 +439,14 @@ def test_volume_moves_off_a_node_that_was_downgraded():
     world.move("w2")
     assert world.where() == ["w2"] and world.volume().homes[0].generation.descends_from(generation)
     assert "w1" not in tasks_by_node(world.store)
+
+
+def test_external_mount_does_not_follow_a_volume_that_a_user_created_with_options():
+    """Such a volume, an NFS share for example, usually exists on every node."""
+    world = MarkerWorld()
+    for node in ("w1", "w2"):
+        world.put(node, Marker(OPAQUE))
+    world.start_on("w1")
+    world.create(pinned(database("reader", options=(EXTERNAL,)), "w2"))
+    world.pass_time(10)
+    assert (world.where(), world.where("reader")) == (["w1"], ["w2"])
