@@ -131,7 +131,10 @@ def _add_home(view: StoreView, volume: Volume, node: Node, ids: Ids, *, is_start
     if not is_starting and role in (None, DirectoryRole.UNMARKED, DirectoryRole.OPAQUE):
         return volume
     home = Home(node.id, node_name(view, node.id), is_extra=bool(volume.homes))
-    if role is DirectoryRole.PRIMARY and generation is not None and not is_replaced(volume, generation):
+    # After `swarm volume rm`, data of another volume id is that of a former extra replica, or of an even earlier removal.
+    is_unrelated = generation is not None and volume.removed_id not in ("", generation.volume_id)
+    is_usable = generation is not None and not is_unrelated and not is_replaced(volume, generation)
+    if role is DirectoryRole.PRIMARY and is_usable:
         home = evolve(home, generation=generation)
     elif role is not DirectoryRole.OPAQUE:
         source = PromotionSource.EMPTY if role is DirectoryRole.PRIMARY else PromotionSource.NEW

@@ -385,6 +385,18 @@ def test_service_after_volume_rm_never_starts_on_a_leftover(node):
     )
 
 
+def test_service_after_volume_rm_does_not_adopt_a_primary_of_another_volume():
+    world = started()
+    world.put("w2", Marker(PRIMARY, start_generation("former-extra")))
+    world.remove("db")
+    world.pass_time(60)
+    world.apply(remove_volumes(world.store, ["data"])[1])
+    world.create(pinned(database(), "w2"))
+    world.pass_time(30)
+    assert world.where() == ["w2"] and world.marker("w2").generation.volume_id != "former-extra"
+    assert world.marker("w2", "data.lost-2026-12-26").generation.volume_id == "former-extra"
+
+
 @pytest.mark.parametrize(("role", "where"), [(PRIMARY, ["w3"]), (SUPERSEDED, []), (REPLICA, [])])
 def test_volume_that_only_nodes_know_is_not_started_empty(role, where):
     world = MarkerWorld()
