@@ -253,6 +253,10 @@ class AgentTasks:
             self.known[stored.task.id] = KnownTask(stored, was_over=stored.task.status.state.is_terminal)
             await self.supervise(stored.task.id)
             return
+        if known.was_over and known.status.state.is_terminal and not stored.task.status.state.is_terminal:
+            # The managers were restored from a backup. The reporter has no status to repeat, since they knew of the end first.
+            assert self.ports is not None, "tasks are assigned once their scope is open"
+            await self.ports.reporter.tell(StatusChanged(stored.task.id, known.status))
         before = known.stored.task.desired
         known.stored, known.is_assigned = evolve(stored, status=known.stored.status), True
         if known.ref is not None and stored.task.desired is not before:

@@ -47,6 +47,16 @@ async def test_tasks_outlive_the_agent_and_are_adopted(autojump_clock: Any) -> N
         assert {id: status.state for id, status in bench.dispatcher.statuses.items()} == {"b": S.COMPLETE, "c": S.READY}
 
 
+async def test_restored_managers_learn_of_an_end_that_the_node_has_only_heard_of(autojump_clock: Any) -> None:
+    bench = Bench()
+    ended = evolve(task("a"), desired=S.SHUTDOWN, status=TaskStatus(S.COMPLETE))
+    restored = evolve(task("a"), status=TaskStatus(S.RUNNING))
+    bench.dispatcher.first = (bench.assignments(ended, full=True), bench.assignments(restored, full=True))
+    async with bench.agent():
+        await trio.sleep(5)
+    assert bench.dispatcher.statuses[TaskId("a")].state is S.COMPLETE
+
+
 @pytest.mark.parametrize("engine_answers", [True, False])
 async def test_what_runs_without_a_record_is_ended_when_the_managers_have_given_it_up(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch, engine_answers: bool
