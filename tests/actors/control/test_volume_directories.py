@@ -113,6 +113,20 @@ def test_promoting_a_replica_switches_all_volumes_of_the_service():
     assert world.where() == world.homes() == world.homes("log") == ["w2"]
 
 
+def test_replica_can_be_promoted_after_another_volume_of_the_service_was_switched():
+    world, spec = MarkerWorld(), database()
+    runtime = evolve(spec.task.runtime, mounts=(Mount("/data", "data"), Mount("/log", "log")))
+    world.start_on("w1", evolve(spec, task=evolve(spec.task, runtime=runtime)))
+    world.replicate()
+    (copy,) = world.volume().copies.kept
+    del world.disks[copy.node_id]["log", copy.moment]
+    request = PromoteDirectory("log", copy.node_id, is_empty=True)
+    world.apply(promote_directory(world.store, world.volume("log"), request, world.ids))
+    world.pass_time(30)
+    promote(world, find_id(world, "replica"))
+    assert world.where() == world.homes() == world.homes("log") == [copy.node_id]
+
+
 @pytest.mark.parametrize(
     ("directory", "token", "code"),
     [
