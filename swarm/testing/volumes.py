@@ -118,8 +118,8 @@ class SimVolumes:
             self._disks_of_nodes[NodeId(node_id)] = disk
 
     def _lose_power(self, disk: VolumeDisk) -> None:
+        self.rules.check_power_loss(disk)
         disk.lose_power()
-        self.rules.check_durability(f"a power loss of {disk.host}")
 
     # --- containers ------------------------------------------------------------------------------------------------
     def _start_container(self, machine: SimMachine, task: SimulatedTask) -> None:

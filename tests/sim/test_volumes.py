@@ -1,28 +1,57 @@
-"""Stories with a plot about volumes."""
+"""Volumes keep their data in random stories, and in a scenario that the random ones reach only by chance."""
 
 from __future__ import annotations
 
 import pytest
+import trio
 
-from tests.sim.plants.volumes import cut_off, databases, drained
-from tests.sim.plots import holds
+from swarm.model.specs import ContainerSpec, Mount, RestartPolicy, ServiceSpec, TaskSpec
+from swarm.model.states import Availability
+from swarm.ports.entropy import SeededEntropy
+from swarm.testing.sim.images import EngineHooks, sharing_images
+from swarm.testing.volumes import SimVolumes
+from swarm.testing.world import World, run_world
+from swarm.wire.messages.control import CreateService
+from tests.sim.plots import change_node
 from tests.sim.runner import VOLUMES, Setting
 
 
+async def start_database(world: World, *, at_most_one: bool = False) -> SimVolumes:
+    """Boot a cluster, and run a service with the volume `data` on one of its workers."""
+    hooks = EngineHooks()
+    world.executors = sharing_images(world, hooks)
+    volumes = SimVolumes(world, hooks, SeededEntropy(world.seed))
+    world.on_machine = volumes.equip
+    await world.boot(1, 2)
+    await change_node(world, "m1", availability=Availability.DRAIN)
+    task = TaskSpec(ContainerSpec("db", mounts=(Mount("/data", "data"),)), restart=RestartPolicy(delay_s=0.5))
+    await world.ask("m1", CreateService(ServiceSpec("db", task, replace_after_s=5, at_most_one=at_most_one)))
+    await world.converge(60, stays_s=1)
+    return volumes
+
+
+def find_writer(volumes: SimVolumes) -> str:
+    """Return the machine on which the only task writes."""
+    (writer,) = volumes.rules.writers()
+    return writer.disk.host
+
+
 @pytest.mark.parametrize("seed", ["1", "2", "3"])
-def test_random_volume_story_keeps_every_acknowledged_write(seed: str) -> None:
+def test_random_story_keeps_every_acknowledged_write(seed: str) -> None:
     assert Setting(1, 3, 1.0, story=VOLUMES).checked(seed, twice=seed == "1").violations == []
 
 
-@pytest.mark.parametrize("seed", ["1", "2", "3"])
-def test_a_database_has_its_data_and_one_writer_whatever_fails(seed: str) -> None:
-    holds(f"database {seed}", databases)
+def test_drain_moves_the_data_while_the_leader_restarts() -> None:
+    async def story(world: World) -> None:
+        volumes = await start_database(world)
+        for delay_s in (0.5, 2.0, 4.0):
+            source = find_writer(volumes)
+            await change_node(world, source, availability=Availability.DRAIN)
+            await trio.sleep(delay_s)
+            await world.crash("m1")
+            world.start("m1")
+            await trio.sleep(40)
+            assert find_writer(volumes) != source
+            await change_node(world, source, availability=Availability.ACTIVE)
 
-
-def test_a_task_that_returns_with_its_node_makes_way_for_the_new_one() -> None:
-    holds("cut off", cut_off)
-
-
-@pytest.mark.parametrize("seed", ["1", "2"])
-def test_a_database_moves_with_its_data_whoever_leads(seed: str) -> None:
-    holds(f"drained {seed}", drained)
+    assert run_world("drained", story).violations == []

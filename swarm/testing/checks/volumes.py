@@ -152,7 +152,7 @@ class VolumeRules:
 
     def __init__(self, checkers: Checkers, disk_of: Callable[[NodeId], VolumeDisk | None]) -> None:
         self._checkers = checkers
-        self._disk_of = disk_of
+        self.disk_of = disk_of
         self.histories: dict[str, History] = {}
         self.disks: list[VolumeDisk] = []
         """All disks that have not been destroyed."""
@@ -301,7 +301,7 @@ class VolumeRules:
             return "the backup does not know the volume"
         newest = [branch.writes for branch in history.branches if not branch.is_secondary]
         for node in self._store.nodes():
-            disk = self._disk_of(node.id)
+            disk = self.disk_of(node.id)
             tree = None if disk is None else disk.mounted(history.name)
             has_newest = tree is not None and tree.writes in newest
             if has_newest and (node.id in restore.holders or self._absent_at.get(node.id, -inf) < restore.at):
@@ -321,6 +321,13 @@ class VolumeRules:
     def record_snapshot(self, name: str, writes: Writes) -> None:
         """Note the content of a volume at the instant of a snapshot."""
         self.history(name).snapshots[writes] = trio.current_time()
+
+    def check_power_loss(self, disk: VolumeDisk) -> None:
+        """Check a disk that is about to lose its power. A directory must be flushed before it gets a name that counts."""
+        if any(tree.flushed != tree.writes for tree in disk.complete_trees()):
+            self._checkers.fail(
+                f"a power loss of {disk.host} damages a replica or a moved volume that counts as complete"
+            )
 
     def check_durability(self, cause: str) -> None:
         """Check that every acknowledged write is still flushed somewhere, after `cause` has removed data."""
@@ -404,7 +411,7 @@ class VolumeRules:
         history.switched_index = self._store.version
 
     def _give_up_node(self, loss: Loss, node_id: NodeId) -> None:
-        disk = self._disk_of(node_id)
+        disk = self.disk_of(node_id)
         for history in self.histories.values():
             if disk is not None and history.is_held_by(disk):
                 self._permit_failover(loss, history, disk)
@@ -414,7 +421,7 @@ class VolumeRules:
         if nodes is None:
             nodes = [node for node in self._store.nodes() if node.status.state is NodeState.DOWN]
         for node in nodes:
-            disk = self._disk_of(node.id)
+            disk = self.disk_of(node.id)
             for history in self.histories.values():
                 ages = [
                     volume.copies.rule.effective_max_age_s
@@ -501,7 +508,7 @@ class VolumeRules:
     def justify_wait(self, name: str) -> str:
         """Return why the cluster cannot find a volume's newest data without an operator; empty if it should."""
         history = self.history(name)
-        present = [self._disk_of(node.id) for node in self._store.nodes()]
+        present = [self.disk_of(node.id) for node in self._store.nodes()]
         if history.emptied:
             return "its data was destroyed"
         if any(history.is_held_by(disk) for disk in self.disks if disk not in present):
@@ -511,7 +518,7 @@ class VolumeRules:
         if history.may_conflict:
             return "it may have diverged after a restore"
         holders = () if history.restore is None else history.restore.holders
-        if any(self._disk_of(id) is None or self._disk_of(id) not in present for id in holders):
+        if any(self.disk_of(id) is None or self.disk_of(id) not in present for id in holders):
             return "a node that the backup names is gone"
         if not history.branches:
             volume = self._store.volumes.named(name)

@@ -121,6 +121,11 @@ def stop_process(process: object) -> None:
     _run.Runner.reschedule = _wake_or_hold
 
 
+def is_process_stopped(process: object) -> bool:
+    """Return whether `stop_process` has stopped it."""
+    return process in _stopped
+
+
 def continue_process(process: object) -> None:
     """Continue a process (SIGCONT), starting with the tasks that were woken in the meantime.
 

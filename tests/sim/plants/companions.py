@@ -13,15 +13,16 @@ from swarm.model.specs import ContainerSpec, Isolation, Replicated, RestartPolic
 from swarm.model.states import Availability, TaskState
 from swarm.plan.schedule import companions
 from swarm.testing.executor import SimulatedTask
-from swarm.testing.faults import draw_faults, heal
+from swarm.testing.faults import FAULTS, draw_faults, heal
 from swarm.testing.sim.containers import ContainerController, SimulatedContainers
 from swarm.testing.sim.machine import SimMachine, simulated_executors
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.plants.volumes import DATA_SURVIVE
 from tests.sim.plots import change, change_node
 
 Patch = tuple[Any, Any, Any]
+DATA_SURVIVE = {name: act for name, act in FAULTS.items() if name not in ("leave", "replaced")}
+"""The faults after which every machine is still the same node."""
 
 
 def network_is_anywhere() -> list[Patch]:

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import trio
+from attrs import evolve
 
 from tests.sim.elections import elections, worst_moments
 from tests.sim.intruder import admits_anybody, believes_whoever_forwards, intruder
@@ -41,11 +42,12 @@ from tests.sim.plants import (
     workloads,
 )
 from tests.sim.plants import volumes as volume_plants
-from tests.sim.runner import Setting
+from tests.sim.runner import VOLUMES, Setting
 
 Patch = tuple[Any, Any, Any]
 SEEDS_MAX = 200
 """So many may be needed to find one. All need far fewer, since every change of the product has seeds tell other stories."""
+VOLUME_SETTING = Setting(1, 3, 1.0, story=VOLUMES)
 OUTDATED = ("AttributeError", "NameError", "TypeError")
 """What a plant raises after the code around it has changed. That is not the bug that it stands for."""
 
@@ -56,7 +58,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *raft.PLANTS, *tasks.PLANTS, admits_anybody, believes_whoever_forwards, *files.PLANTS, *late.PLANTS,
         *places.PLANTS, *state.PLANTS, *field.PLANTS, *lost.PLANTS, *mesh.PLANTS, *roots.PLANTS, *locks.PLANTS,
         *tunnels.PLANTS, *scaling.PLANTS, *leases.PLANTS, *leases.WHILE_CUT_OFF, *rebalancing.PLANTS, *images.PLANTS,
-        *volume_plants.PLANTS, *copies.PLANTS, *copies.WITH_A_WORD, *companions.PLANTS, *drivers.PLANTS,
+        *volume_plants.PLANTS, *copies.PLANTS, *companions.PLANTS, *drivers.PLANTS,
         *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *programs.PLANTS,
     )
 }  # fmt: skip
@@ -89,13 +91,8 @@ STORIES = {
         ),
         locks.locked,
     ),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in volume_plants.PLANTS), volume_plants.databases),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in volume_plants.WITH_A_PLOT), volume_plants.cut_off),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in copies.PLANTS), copies.lost_by_itself),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in copies.WITH_A_WORD), copies.lost_with_a_word),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in companions.PLANTS), companions.behind_a_vpn),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in drivers.PLANTS), drivers.one_disk),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in volume_plants.MOVES), volume_plants.drained),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in programs.PLANTS), programs.entered),
     "done-is-run-again": places.drained,
     "limit-per-node-ignored": places.crowded,
@@ -109,6 +106,8 @@ STORIES = {
     **dict.fromkeys(("commits-an-older-term", "read-before-own-entry"), worst_moments),
 }
 """Plants that the random stories have nobody for, or too rarely."""
+VOLUME_SEEDS = {bug.__name__.replace("_", "-"): seed for bug, seed in (volume_plants.PLANTS | copies.PLANTS).items()}
+"""Plants for the random stories about volumes, each with a seed that has found it. That seed is tried first."""
 
 
 @contextmanager
@@ -137,6 +136,8 @@ def seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tuple[in
     Without the plant, the seed that found it must pass up to the same moment.
     """
     story = STORIES.get(name)
+    if name in VOLUME_SEEDS:
+        setting, seeds = evolve(VOLUME_SETTING, log=setting.log), [*dict.fromkeys((VOLUME_SEEDS[name], *seeds))]
     for number, seed in enumerate(seeds, 1):
         with planted(name):
             outcome = setting.run(seed, story)
@@ -146,7 +147,7 @@ def seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tuple[in
             return 0, f"it no longer fits the code: {outcome.violations[0]}"
         if others := setting.run(seed, story, until_s=outcome.virtual_s).violations:
             return 0, f"seed {seed} fails without it, too: {others[0]}"
-        return number, outcome.violations[0]
+        return number, f"seed {seed} {outcome.violations[0]}"
     return 0, ""
 
 

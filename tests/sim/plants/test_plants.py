@@ -35,10 +35,8 @@ SEEDS = [str(number) for number in range(1, 11)]
 LONG = {
     "any-slot-will-do",
     "comes-back-without-asking-all",
-    "copy-starts-before-the-lease-ends",
     "data-key-forgotten-early",
     "idle-tasks-go-at-once",
-    "lost-node-has-no-data",
     "missed-runs-are-caught-up",
     "new-leader-lowers-at-once",
     "new-leader-starts-nothing",
@@ -47,7 +45,6 @@ LONG = {
     "next-node-does-not-wait",
     "old-key-withdrawn-early",
     "old-records-are-believed",
-    "returned-data-are-not-kept",
     "root-dropped-too-early",
     "set-back-clock-repeats",
     "silence-counts-as-idle",

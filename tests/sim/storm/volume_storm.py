@@ -9,23 +9,42 @@ from __future__ import annotations
 from functools import partial
 
 import trio
-from attrs import define
+from attrs import define, evolve, field
 
-from swarm.model.specs import ContainerSpec, RestartPolicy, ServiceSpec, TaskSpec
+from swarm.model.ids import NodeId
+from swarm.model.specs import ContainerSpec, Placement, RestartPolicy, ServiceSpec, TaskSpec
+from swarm.model.states import Availability
 from swarm.testing.faults import FAULTS, heal
-from swarm.testing.world import World
-from swarm.wire.messages.control import CreateService
+from swarm.testing.world import Backup, World
+from swarm.wire.messages.control import CreateService, UpdateNode
 from tests.sim.storm.disasters import founded_anew, restored, take_backup
-from tests.sim.storm.features.base import Action, Story
+from tests.sim.storm.features.base import Action, Draw, Story
 from tests.sim.storm.features.catalog import FEATURES, select_features
 from tests.sim.storm.features.containers import REGISTRY_IMAGE
 from tests.sim.storm.features.volumes import Copies, Volumes
-from tests.sim.storm.storm import CONVERGE_S, FIRST_SERVICES, Storm
+from tests.sim.storm.storm import CONVERGE_S, FIRST_SERVICES, HOME, Storm
 
 VOLUME_FEATURES = "stacks,at-most-one,volumes,copies,rollbacks,rebalancing,drills,fencing,backups"
 SERVICES_MAX = 4
 FIRST_WRITES_S = 2.0
 """Time for the first services to start, so that there is data to lose."""
+THEMES = {
+    "failovers": (
+        "replicate", "fail_over_automatically", "drill", "back_up", "repair", "set_home", "_reconfigure", "delete_on_node",
+        "volume-node-cut-off", "volume-node-fenced", "volume-node-power", "volume-node-reinstalled",
+    ),
+    "moves": ("move", "run_guest", "redeploy", "set_home", "scale", "back_up", "volume-crash-point", "kill-tasks"),
+    "services": (
+        "scale", "drain", "_create_other", "_update", "rebalance", "toggle_automatic", "drill", "_reconfigure", "kill-tasks",
+    ),
+}  # fmt: skip
+"""The actions and faults to which a seed may be limited. With all of them at once, few slow sequences run to their end: a
+failover needs a replica, a lost node and half a minute without a move or a promotion."""
+
+
+def draw_theme(seed: str) -> str:
+    """Return a seed's key in `THEMES`; empty for the half of the seeds that draw from everything."""
+    return Draw(f"kind of {seed}").pick([*THEMES, *[""] * len(THEMES)])
 
 
 @define
@@ -33,6 +52,7 @@ class VolumeStorm(Storm):
     """What one seed does."""
 
     features: str = VOLUME_FEATURES
+    _first_backup: Backup = field(init=False)
 
     async def __call__(self, world: World) -> None:
         """The story."""
@@ -45,9 +65,9 @@ class VolumeStorm(Storm):
         for _ in range(story.draw.integer(1, FIRST_SERVICES)):
             await self._attempt(partial(self._create_database, world))
         await trio.sleep(FIRST_WRITES_S)
+        self._first_backup = await take_backup(world)
         actions, faults = self._draw_actions(world), self._draw_faults(world)
         if story.restores_backup or story.draw.one_in(8):
-            story.backups.append(await take_backup(world))
             await self._rage(actions, faults, self.minutes * 2 / 3)
             await self._lose_managers(world)
             await self._rage(actions, faults, self.minutes / 3)
@@ -57,14 +77,22 @@ class VolumeStorm(Storm):
         await heal(world, self._activate_all)
         await self._heal_features()
         await world.converge(CONVERGE_S, stays_s=1.0)
-        if story.draw.one_in(3):
-            await self._drain_one(world)
+        homes = [id for volume in world.checkers.store.volumes.all() for id in volume.nodes]
+        if homes and story.draw.one_in(2):
+            await story.retry(partial(self._drain, story.draw.pick(homes)))
             await world.converge(CONVERGE_S, stays_s=1.0)
         for feature in story.features:
             await feature.check()
 
+    async def _drain(self, id: NodeId) -> None:
+        if (node := self.story.world.checkers.store.node(id)) is not None:
+            await self.story.ask(UpdateNode(id, node.version, evolve(node.spec, availability=Availability.DRAIN)))
+
     async def _create_database(self, world: World) -> None:
-        task = TaskSpec(ContainerSpec(REGISTRY_IMAGE, ("work",)), restart=RestartPolicy(delay_s=0.5))
+        placement = Placement((f"node.labels.zone=={HOME}",) if self.story.draw.one_in(6) else ())
+        task = TaskSpec(
+            ContainerSpec(REGISTRY_IMAGE, ("work",)), restart=RestartPolicy(delay_s=0.5), placement=placement
+        )
         kind = self.story.draw.pick(("steady", "steady", "crashy"))
         spec = ServiceSpec(f"{kind}-{world.entropy.new()[:6]}", task, replace_after_s=world.entropy.uniform(1, 10))
         await self.story.ask(CreateService(self.story.configure(spec)))
@@ -83,7 +111,10 @@ class VolumeStorm(Storm):
         for feature in self.story.features:
             own = feature.actions()
             actions += own if isinstance(feature, Volumes | Copies) else dict.fromkeys(own)
-        omitted = [action for action in dict.fromkeys(actions) if self.story.draw.one_in(3)]
+        if theme := draw_theme(world.seed):
+            return [action for action in actions if getattr(action, "func", action).__name__ in THEMES[theme]]
+        draw = Draw(f"actions {world.seed}")
+        omitted = [action for action in dict.fromkeys(actions) if draw.one_in(3)]
         return [action for action in actions if action not in omitted] or actions
 
     def _draw_faults(self, world: World) -> list[Action]:
@@ -94,14 +125,20 @@ class VolumeStorm(Storm):
             world.fault(name)
             await (aimed.get(name) or FAULTS[name])(world)
 
-        kept = [name for name in (*FAULTS, *aimed) if not self.story.draw.one_in(3)] or [*FAULTS]
-        return [partial(inject, name) for name in kept for _ in range(3 if name.startswith("volume") else 1)]
+        draw = Draw(f"faults {world.seed}")
+        kept = [name for name in (*FAULTS, *aimed) if not draw.one_in(3)] or [*FAULTS]
+        if theme := draw_theme(world.seed):
+            kept = [name for name in (*FAULTS, *aimed) if name in THEMES[theme]]
+        return [partial(inject, name) for name in kept for _ in range(5 if name.startswith("volume") else 1)]
 
     async def _rage(self, actions: list[Action], faults: list[Action], minutes: float) -> None:
         """Run actions and faults at random, at rates that differ from seed to seed."""
-        draw = self.story.draw
+        seed = self.story.world.seed
 
-        async def repeat(choices: list[Action], pause_s_max: float, *, is_action: bool) -> None:
+        async def repeat(choices: list[Action], pauses_s: tuple[float, ...], *, is_action: bool) -> None:
+            # With a stream of its own, a seed keeps its timetable when a change of the product alters what the actions draw.
+            draw = Draw(f"timetable {seed} {minutes} {is_action}")
+            pause_s_max = draw.pick(pauses_s)
             while True:
                 await trio.sleep(draw.uniform(0.0, pause_s_max))
                 chosen = draw.pick(choices)
@@ -109,8 +146,8 @@ class VolumeStorm(Storm):
 
         with trio.move_on_after(minutes * 60.0):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(partial(repeat, actions, draw.pick((1.0, 2.0, 4.0)), is_action=True))
-                nursery.start_soon(partial(repeat, faults, draw.pick((8.0, 16.0, 24.0)), is_action=False))
+                nursery.start_soon(partial(repeat, actions, (1.0, 2.0, 4.0), is_action=True))
+                nursery.start_soon(partial(repeat, faults, (8.0, 12.0, 20.0), is_action=False))
 
     async def _lose_managers(self, world: World) -> None:
         await heal(world, self._activate_all)
@@ -119,6 +156,7 @@ class VolumeStorm(Storm):
             await founded_anew(world)
             return
         world.fault("restored")
-        await restored(world, self.story.draw.pick(self.story.backups))
+        backup = self.story.draw.pick(self.story.backups) if self.story.backups else self._first_backup
+        await restored(world, backup)
         for feature in self.story.features:
             feature.restored()

@@ -7,15 +7,14 @@ the cluster could not have done without.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from math import inf
 
 import trio
 from attrs import evolve
 
 from swarm.model.copies import EVERY_S_MIN, OnLoss
-from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.specs import (
@@ -29,12 +28,14 @@ from swarm.model.specs import (
     ResourceRequirements,
     ServiceSpec,
 )
-from swarm.model.states import Availability, MountType, MoveStep, NodeState, TaskState
-from swarm.plan.services.moves import is_sent_away
+from swarm.model.states import Availability, MountType, MoveStep, NodeState, TaskState, UpdateState
+from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
+from swarm.testing.checks.maintenance import MaintenanceRules
 from swarm.testing.checks.room import fits, meets
 from swarm.testing.checks.volumes import SLOT, Loss, mounted_names
-from swarm.testing.faults import Act, remove
+from swarm.testing.faults import Act, manager, remove
+from swarm.testing.sim.deterministic import is_process_stopped
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.volume_disk import Tree, VolumeDisk
 from swarm.testing.sim_node import SimNode
@@ -65,6 +66,8 @@ OPERATOR_S = 2.0
 """Interval at which the operator of a healed cluster looks for volumes that need help."""
 DOWN_S = 25.0
 """How long an operator waits for a machine that is off to be reported DOWN."""
+CONFIRM_S = 30.0
+"""Time for a node to report that a replica was deleted."""
 SETTLE_S = 240.0
 """Time for the moves and replication rounds of a converged cluster to end."""
 
@@ -74,10 +77,11 @@ class Volumes(Feature):
     requires = ("containers",)
 
     def before_boot(self) -> None:
-        self.volumes = SimVolumes(self.world, self.story.engine, self.draw)
+        # With a stream of their own, the disks' timing does not change what the operators draw.
+        self.volumes = SimVolumes(self.world, self.story.engine, SeededEntropy(f"volumes {self.world.seed}"))
         self.rules = self.volumes.rules
         self._is_operator_on_duty = False
-        self.world.checkers.on_event.append(self._check_eviction)
+        MaintenanceRules(self.world.checkers, self.rules)
 
     def equip(self, machine: SimMachine) -> None:
         # A reinstalled machine has often kept its data disk, and then joins as a new node that has volumes.
@@ -104,11 +108,12 @@ class Volumes(Feature):
         used = {name.partition("-")[0] for one in self.store.services() for name in mounted_names(one.spec, 1)}
         own = [name.partition("-")[0] for name in mounted_names(spec, 1)]
         unused = [name for name in APPLICATIONS if name not in used]
+        untracked = [self.draw.pick([Mount(f"{TARGET}unnamed"), Mount(f"{TARGET}bound", "/srv/data", MountType.BIND)])]
         is_job = not isinstance(spec.mode, Replicated)
         if is_job or not (own or unused):  # it shares the data of another service, as a nightly dump does
             options = (EXTERNAL,) if self.draw.one_in(2) else ()
             name = f"{self.draw.pick(sorted(used) or APPLICATIONS)}-data"
-            return [Mount(f"{TARGET}data", name, options=options)] if is_job or self.draw.one_in(2) else []
+            return [Mount(f"{TARGET}data", name, options=options)] if is_job or self.draw.one_in(2) else untracked
         application = (own or unused)[0]
         data = Mount(f"{TARGET}data", f"{application}-data")
         return self.draw.pick(
@@ -116,7 +121,7 @@ class Volumes(Feature):
                 *[[data]] * 5,
                 *[[data, Mount(f"{TARGET}log", f"{application}-log")]] * 3,
                 [Mount(f"{TARGET}data", f"{application}-slot-{SLOT}")],
-                [self.draw.pick([Mount(f"{TARGET}unnamed"), Mount(f"{TARGET}bound", "/srv/data", MountType.BIND)])],
+                untracked,
             ]
         )
 
@@ -154,6 +159,8 @@ class Volumes(Feature):
                 await self.story.ask(MoveVolume(volume.name, node.id))
             return
         move = (await self.story.ask(MoveVolume(volume.name, node.id))).volume.move
+        if move is not None and self.story.restores_backup and self.draw.one_in(2):
+            self.story.backups.append(await self.world.backup(manager(self.world)))
         if move is None or move.target != node.id or (volume.move is not None and volume.move.ticket == move.ticket):
             return
         if volume.move is None and (now := self.store.node(node.id)) is not None and now.version == node.version:
@@ -305,6 +312,7 @@ class Volumes(Feature):
             "volume-node-fenced": self._fence,
             "volume-node-reinstalled": self._reinstall,
             "volume-node-removed": self._remove_while_cut_off,
+            "volume-node-cut-off": self._cut_off,
             "volume-disk-full": self._fill_disk,
             "volume-crash-point": self._arm_crash,
         }
@@ -365,22 +373,25 @@ class Volumes(Feature):
         if (node := self._pick_holder()) is None or not self._is_worker(node):
             return
         id, machine = node.node_id, node.machine
-        ways = [way for other in world.nodes if other != node.name for way in ((node.name, other), (other, node.name))]
-        for way in ways:
-            world.network.block(*way)
-        try:
+        with _isolated(world, node.name):
             await trio.sleep(self.draw.uniform(5.0, 25.0))
             with suppress(SwarmError):
                 await self.story.ask(RemoveNode(id, force=True))
             await trio.sleep(self.draw.uniform(0.0, 15.0))
-        finally:
-            for way in ways:
-                world.network.unblock(*way)
         if self.store.node(NodeId(id)) is None and node.machine is machine:
             await world.crash(node.name, power=True)
             if not node.is_up and node.machine is machine:
                 world.replace(node.name)
                 world.start(node.name)
+
+    async def _cut_off(self, world: World) -> None:
+        """A machine with data is cut off for longer than a lease lasts. Sometimes the guards of its leases are killed too."""
+        if (node := self._pick_holder()) is None:
+            return
+        with _isolated(world, node.name), trio.move_on_after(self.draw.uniform(20.0, 45.0)):
+            if self.draw.one_in(2):
+                await _kill_guards(node)
+            await trio.sleep_forever()
 
     async def _fill_disk(self, world: World) -> None:
         if (node := self._pick_holder()) is not None:
@@ -397,16 +408,6 @@ class Volumes(Feature):
             self._restart(node)
 
     # --- checks ----------------------------------------------------------------------------------------------------
-    def _check_eviction(self, event: Event) -> None:
-        """Check that rebalancing leaves tasks with local data alone, and that a drain lets a running job finish."""
-        before, after = event.before, event.after
-        if not isinstance(before, Task) or not isinstance(after, Task) or (spec := self.store.spec_of(after)) is None:
-            return
-        runtime = spec.task.runtime
-        has_data = isinstance(runtime, ContainerSpec) and any(one.target.startswith(TARGET) for one in runtime.mounts)
-        if has_data and is_sent_away(after) and not is_sent_away(before):
-            self.world.checkers.fail(f"rebalancing moves a task of {spec.name} away from its data")
-
     async def heal(self) -> None:
         if not self._is_operator_on_duty:
             self._is_operator_on_duty = True
@@ -470,6 +471,12 @@ class Volumes(Feature):
                 return f"volume {volume.name} is left on a drained node"
             if volume.move is not None:
                 return f"volume {volume.name} is still moving: {volume.move.step} {volume.move.error}"
+        for writer in self.rules.writers():
+            work, service = writer.task.workload, self.store.service(writer.task.workload.service_id)
+            status = None if service is None else service.update_status
+            is_updated = status is None or status.state is UpdateState.COMPLETED
+            if service is not None and service.spec.at_most_one and is_updated and not work.spec.at_most_one:
+                return f"{work.name} writes to volume {writer.volume} without the lease that --at-most-one promises"
         waiting = {
             name
             for task in self.store.tasks()
@@ -479,6 +486,35 @@ class Volumes(Feature):
         if neglected := sorted(self.rules.find_neglected() - waiting):
             return f"the tasks of volume {neglected[0]} use only data that began empty, and none uses the original"
         return ""
+
+
+@contextmanager
+def _isolated(world: World, name: str) -> Iterator[None]:
+    ways = [way for other in world.nodes if other != name for way in ((name, other), (other, name))]
+    for way in ways:
+        world.network.block(*way)
+    try:
+        yield
+    finally:
+        for way in ways:
+            world.network.unblock(*way)
+
+
+async def _kill_guards(node: SimNode) -> None:
+    """Leave it to the daemon to kill the tasks whose leases expire. Losing the daemon as well is beyond the guarantee."""
+    watch, tasks = node.watch, node.machine.tasks.tasks.values()
+    leases = [(task, task.leased_until) for task in tasks if task.is_running and task.leased_until < inf]
+    for task, _ in leases:
+        task.leased_until = inf
+        task.change()
+    try:
+        while node.watch is watch and node.is_up and not is_process_stopped(watch):
+            await trio.sleep(0.5)
+    finally:
+        for task, until in leases:
+            if task.is_running and task.leased_until == inf:
+                task.leased_until = max(until, trio.current_time())
+                task.change()
 
 
 class Copies(Feature):
@@ -497,8 +533,8 @@ class Copies(Feature):
                 await self.story.ask(self._draw_rule(f"{application}-data", on_loss))
 
     def _draw_rule(self, name: str, on_loss: OnLoss | None) -> SetCopies:
-        every_s = self.draw.pick((EVERY_S_MIN, EVERY_S_MIN, 3 * EVERY_S_MIN))
-        max_age_s = self.draw.pick((None, None, every_s)) if on_loss is OnLoss.COPY else None
+        every_s = self.draw.pick((EVERY_S_MIN, EVERY_S_MIN, 3 * EVERY_S_MIN, 600.0))
+        max_age_s = self.draw.pick((None, every_s)) if on_loss is OnLoss.COPY else None
         return SetCopies(name, self.draw.pick((1, 1, 2)), every_s, on_loss, may_create=True, max_age_s=max_age_s)
 
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
@@ -524,11 +560,11 @@ class Copies(Feature):
         await self.story.ask(SetCopies(self._volumes.pick_volume().name, 0))
 
     async def check(self) -> None:
-        with trio.move_on_after(SETTLE_S):
+        with trio.move_on_after(CONFIRM_S):
             while problem := self._find_phantom_replica():
                 await trio.sleep(0.5)
         if problem:
-            self.world.checkers.fail(f"{SETTLE_S:g} s after converging, {problem}")
+            self.world.checkers.fail(f"{CONFIRM_S:g} s after converging, {problem}")
 
     def _find_phantom_replica(self) -> str:
         """Return a replica that the cluster counts although its node does not have it; empty if there is none."""
