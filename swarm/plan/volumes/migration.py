@@ -174,7 +174,9 @@ def _complete_move(view: StoreView, volume: Volume) -> Volume:
     if move.successor and writes_markers(view.node(move.target)):
         generation = start_generation(move.successor) if before is None else continue_generation(before, move.successor)
         home = evolve(home, generation=generation, promotion=Promotion(PromotionSource.DIRECTORY, token=move.successor))
-    return evolve(volume, homes=(home,), move=None, move_failure=None, verification=None)
+    # A replica on the primary node protects against nothing.
+    copies = evolve(volume.copies, kept=tuple([one for one in volume.copies.kept if one.node_id != move.target]))
+    return evolve(volume, homes=(home,), copies=copies, move=None, move_failure=None, verification=None)
 
 
 def cancel_move(volume: Volume) -> Volume:

@@ -462,3 +462,11 @@ def test_external_mount_does_not_follow_a_volume_that_a_user_created_with_option
     world.create(pinned(database("reader", options=(EXTERNAL,)), "w2"))
     world.pass_time(10)
     assert (world.where(), world.where("reader")) == (["w1"], ["w2"])
+
+
+def test_replica_stops_counting_when_the_volume_moves_to_its_node():
+    world = started(nodes="w1 w2")
+    world.replicate()
+    world.held.add("copies")
+    world.move("w2")
+    assert world.where() == ["w2"] and world.volume().copies.kept == ()
