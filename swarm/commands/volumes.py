@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 
 from attrs import frozen
@@ -14,8 +14,10 @@ from swarm.commands.progress import Wait
 from swarm.commands.volume_directories import POLL_S, fetch_directories, format_directories
 from swarm.model.copies import OnLoss
 from swarm.model.ids import NodeId
+from swarm.model.specs import Replicated
 from swarm.model.volumes import MoveFailure, Volume
-from swarm.ports.clock import pause
+from swarm.ports.clock import monotonic_seconds, pause
+from swarm.wire.messages.control import ListServices
 from swarm.wire.messages.volumes import (
     DirectoryView,
     InspectVolume,
@@ -27,6 +29,8 @@ from swarm.wire.messages.volumes import (
     VolumeView,
 )
 
+RESTART_S = 15.0
+"""How long `volume move` waits for services to run again after their data has arrived."""
 STUCK_S = 30.0
 """A copy that fails after so long is shown in the list. Its first try may come before the other node has heard of it."""
 
@@ -173,11 +177,13 @@ def _span(seconds: float) -> str:
 
 
 def move(context: Context, name: str, node: str, wait: Wait) -> None:
-    """Move a volume with its data, and wait until its tasks can start there. Fail if the move ends anywhere else."""
+    """Move a volume with its data, and wait until its services run there. Fail if the move ends anywhere else."""
     view = context.ask(MoveVolume(name, node))
     target = _find_target(view.volume)
     if target is not None and not wait.detach:
-        view = _wait_for_move(context, view, node, target, wait.begun())
+        wait, running = wait.begun(), _count_running(context, view.services)
+        view = _wait_for_move(context, view, node, target, wait)
+        _wait_for_restart(context, running, wait)
     context.show(view, [name], lambda: output.print_lines([f"{name} is on {', '.join(view.homes)}"]))
 
 
@@ -207,6 +213,25 @@ def _wait_for_move(context: Context, view: VolumeView, node: str, target: NodeId
         reason = _explain_failed_move(view, earlier_failure)
         stop(f"the move of {name} to {node} {reason}", hint=f"{name} is on {', '.join(view.homes)}")
     return view
+
+
+def _count_running(context: Context, services: Collection[str]) -> dict[str, int]:
+    """Return the number of running tasks of each of these services, except jobs."""
+    views = context.ask(ListServices()) if services else ()
+    specs = [(one.service.spec, one.running) for one in views]
+    return {
+        spec.name: running for spec, running in specs if spec.name in services and isinstance(spec.mode, Replicated)
+    }
+
+
+def _wait_for_restart(context: Context, before: Mapping[str, int], wait: Wait) -> None:
+    """Wait briefly for the services that ran before the move. The move has succeeded even if they are slow to start."""
+    until_s = monotonic_seconds() + RESTART_S
+    while starting := [name for name, count in _count_running(context, before).items() if count < before[name]]:
+        if wait.left_s() == 0 or monotonic_seconds() >= until_s:
+            output.note(f"{', '.join(starting)} is still starting; swarm svc why {starting[0]} shows how far it is")
+            return
+        pause(POLL_S)
 
 
 def _explain_failed_move(view: VolumeView, earlier_failure: MoveFailure | None) -> str:

@@ -16,12 +16,13 @@ from swarm.commands.context import Context
 from swarm.commands.progress import Wait
 from swarm.model.copies import Copies, CopyRule, Recovery
 from swarm.model.ids import Instant, NodeId
-from swarm.model.objects import Node, NodeStatus
+from swarm.model.objects import Node, NodeStatus, Service
+from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState
 from swarm.model.volume_markers import Directory, DirectoryRole, Marker, Promotion, PromotionSource
 from swarm.model.volumes import Deletion, Home, Move, MoveFailure, Volume
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.control import GetNode, NodeView
+from swarm.wire.messages.control import GetNode, ListServices, NodeView, ServiceView
 from swarm.wire.messages.volumes import (
     DirectoryView,
     InspectVolume,
@@ -82,6 +83,7 @@ def make_leader(replies: dict[type, list[Any]] | None = None, format: str = "tab
         ListVolumeDirectories: [(PRIMARY, REPLICA, LOST)],
         PromoteDirectory: [make_view("w2")],
         GetNode: [make_node()],
+        ListServices: [()],
     }
     return Leader("", format, replies=defaults | (replies or {}))
 
@@ -160,6 +162,17 @@ def test_move_waits_until_the_target_is_the_primary(started: VolumeView, capsys:
     volumes.move(leader, "data", "w2", Wait())
     assert capsys.readouterr().out == "data is on w2\n"
     assert len(leader.list_sent(InspectVolume)) == 3
+
+
+@pytest.mark.parametrize("restarts", [True, False])
+def test_move_waits_briefly_for_the_service_to_run_again(restarts, capsys, monkeypatch):
+    monkeypatch.setattr(volumes, "RESTART_S", 60 if restarts else 0)
+    service = Service("id", ServiceSpec("db", TaskSpec(ContainerSpec("pg"))))
+    counts = [(ServiceView(service, running, 1),) for running in (1, 0, 0, int(restarts))]
+    leader = make_leader({MoveVolume: [make_view(move=MOVE)], InspectVolume: [make_view("w2")], ListServices: counts})
+    volumes.move(leader, "data", "w2", Wait())
+    assert ("db is still starting" in capsys.readouterr().err) != restarts
+    assert len(leader.list_sent(ListServices)) == (4 if restarts else 2)
 
 
 def test_move_to_the_current_node_succeeds_despite_an_earlier_failure(capsys: Capture) -> None:

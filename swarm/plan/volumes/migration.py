@@ -38,6 +38,8 @@ FINAL_PASS_S_MAX = 900.0
 """Between these bounds, the stop and the final pass may take as long as the move has taken so far, plus the stop grace period."""
 ERROR_GRACE_S = 20.0
 """How long a final pass may keep failing. That covers the restart of a daemon or an engine."""
+FIRST_REPORT_S = 30.0
+"""How long a move waits for its source to report a volume that a user has just created there. Nodes scan every 10 s."""
 RETRY_S = 60.0
 RETRY_S_MAX = 3600.0
 """After an aborted move, a drain waits `RETRY_S`, doubled for each further one up to this."""
@@ -66,7 +68,7 @@ def start_move(
 
 def check_source(view: StoreView, volume: Volume) -> str:
     """Return why a volume cannot move at all; empty if it can."""
-    if not volume.homes or (is_unused(volume.homes[0]) and find_directory(volume, volume.homes[0].node_id) is None):
+    if not volume.homes:
         return f"volume {volume.name} has no data yet"
     if len(volume.homes) != 1:
         return f"volume {volume.name} has data of its own on {len(volume.homes)} nodes, which its tasks use already"
@@ -76,6 +78,11 @@ def check_source(view: StoreView, volume: Volume) -> str:
     if is_lost(source):
         return f"volume {volume.name} is on {name}, which {'left the cluster' if source is None else 'is down'}"
     return "" if can_keep(source) else f"node {name} cannot move volumes: it is down, older, or has no Docker Engine"
+
+
+def _has_no_directory(volume: Volume) -> bool:
+    """Return whether an operator has named the volume's node, and that node has not reported any data so far."""
+    return is_unused(volume.homes[0]) and find_directory(volume, volume.homes[0].node_id) is None
 
 
 def plan_step(view: StoreView, volume: Volume, now: Instant) -> Step:
@@ -91,7 +98,8 @@ def plan_step(view: StoreView, volume: Volume, now: Instant) -> Step:
     if error := _find_reason_to_abort(view, group, now):
         return Step(tuple([Update(_abort_move(one, error, now)) for one in group]))
     if any(move.step is MoveStep.COPYING for move in moves):
-        return Step()
+        is_unreported = any(map(_has_no_directory, group))
+        return Step(wake_at=Instant(moves[0].started_at + FIRST_REPORT_S) if is_unreported else None)
     writers = list({task.id: task for one in group for task in unfinished_tasks(view, one.name)}.values())
     if any(move.step is MoveStep.COPIED for move in moves):
         if moves[0].is_drain and any(_is_running_job(view, task) for task in writers):
@@ -144,6 +152,8 @@ def _find_reason_to_abort(view: StoreView, group: Iterable[Volume], now: Instant
             return f"node {node_name(view, lost)} is down or has left the cluster"
         if problem := find_problem(view, volume):
             return problem.text
+        if _has_no_directory(volume) and now >= move.started_at + FIRST_REPORT_S:
+            return f"volume {volume.name} has no data on {volume.homes[0].hostname}"
         if move.deadline != NEVER and now >= move.deadline:
             late = (
                 "its tasks did not stop in time" if move.step is MoveStep.STOPPING else "the final pass took too long"
@@ -285,7 +295,7 @@ def find_drain_moves(view: StoreView, aside: Collection[str] = ()) -> list[Drain
             services = services_using(view, *(one.name for one in colocated))
             if not services or any(service.id in aside for service in services):
                 continue
-            if any(one.move is not None or check_source(view, one) for one in colocated):
+            if any(one.move is not None or check_source(view, one) or _has_no_directory(one) for one in colocated):
                 continue
             targets = targets or MoveTargets(view)
             if (target := targets.choose(colocated)) is not None:

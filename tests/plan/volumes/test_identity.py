@@ -7,6 +7,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
+from swarm.actors.control.volume_directories import set_homes
 from swarm.actors.control.volume_requests import move_volume, remove_volumes, volume_views
 from swarm.actors.volumes.orders import tasks_by_node
 from swarm.model.changes import Update
@@ -18,7 +19,7 @@ from swarm.model.volume_markers import Marker, continue_generation, derive_gener
 from swarm.plan.volumes.explain import loss_of
 from swarm.plan.volumes.failover import given_up
 from swarm.plan.volumes.forecast import assume_node_reports
-from swarm.plan.volumes.migration import ERROR_GRACE_S, FINAL_PASS_S_MIN, RETRY_S, apply_pass_report
+from swarm.plan.volumes.migration import ERROR_GRACE_S, FINAL_PASS_S_MIN, FIRST_REPORT_S, RETRY_S, apply_pass_report
 from swarm.plan.volumes.reconcile import reconcile
 from swarm.plan.volumes.replication import give_up_round
 from swarm.runtime.errors import SwarmError
@@ -470,3 +471,15 @@ def test_replica_stops_counting_when_the_volume_moves_to_its_node():
     world.held.add("copies")
     world.move("w2")
     assert world.where() == ["w2"] and world.volume().copies.kept == ()
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_move_right_after_naming_the_home_waits_for_the_nodes_next_scan(has_data):
+    world = MarkerWorld()
+    world.apply(set_homes(world.store, "data", ["w1"], world.now, world.ids))
+    world.move("w2")
+    if has_data:
+        world.put("w1", Marker(UNMARKED))
+    world.pass_time(FIRST_REPORT_S)
+    assert world.homes() == ["w2" if has_data else "w1"] and world.volume().move is None
+    assert has_data or world.volume().move_failure.error == "volume data has no data on w1"
