@@ -21,7 +21,6 @@ from swarm.model.ids import NodeId, Version
 from swarm.model.objects import StoreObject
 from swarm.model.states import NodeState
 from swarm.plan.drills import Course, DrillReport, obstacles, why_no_quorum
-from swarm.plan.progress.foresight import Happening, foresee
 from swarm.plan.wording import listed
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -112,6 +111,11 @@ class Drills(Actor):
 
         The drill's length is ignored: the node may take longer to reconnect, and a failover is not undone when it does.
         """
+        from swarm.plan.progress.foresight import (  # it loads all planners, which a worker never needs
+            Happening,
+            foresee,
+        )
+
         happening = Happening(lost=frozenset({node_id}))
         forecast = await in_slices(foresee(objects, version, happening, manager.clock.now(), manager.entropy))
         if losses := forecast.describe_data_loss():
