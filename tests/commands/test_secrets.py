@@ -17,6 +17,9 @@ PUBLIC = {
     "root_certificate", "root_pem", "certificate_pem", "pem", "csr_pem", "number", "query", "raw",
     "certificate", "cross_certificate",
     "GenericSpec.payload", "Header.nonce", "LogLine.data", "TaskLogLine.data", "Address.data", "File.data",
+    # The tokens of volume generations identify data, and grant nothing.
+    "Generation.token", "Promotion.token", "LostData.token", "Deletion.token", "DirectoryView.token", "PromoteDirectory.token",
+    "SetAsideTask.token", "SupersedeTask.token", "DeleteTask.token",
 }  # fmt: skip
 """Bytes that everybody may read, and those that a reader of logs or specs has asked for."""
 

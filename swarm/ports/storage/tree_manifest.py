@@ -71,7 +71,7 @@ class ListedFile:
 
     inode: int
     """On the receiver. It only tells which names are hard links to one file."""
-    metadata_digest: bytes
+    metadata_digest: bytes = field(repr=False)
     digests: bytearray = field(factory=bytearray, repr=False)
 
 

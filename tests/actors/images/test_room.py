@@ -127,11 +127,11 @@ async def test_a_copy_is_refused_before_it_writes_or_pauses(tmp_path: Path, disk
         assert "error" not in await them.copy("m1")
 
 
-async def test_the_next_copy_needs_room_for_what_is_new_unless_all_is_sent_again(tmp_path: Path, disk: Disk) -> None:
+async def test_next_replica_needs_room_only_for_new_data_also_after_a_restart(tmp_path: Path, disk: Disk) -> None:
     async with copies.pair(tmp_path) as them:
         data = table(tmp_path, 3 * MIB // 2).read_bytes()
         assert "error" not in await them.copy("m1")
         assert "error" not in await them.copy("m2", "m1")
         them.taker._taken.clear()
-        assert "volume data needs up to 1536 KiB" in (await them.copy("m3", "m2"))["error"]
-        assert them.kept()["_copy-m2"] == {"table": data}
+        assert "error" not in await them.copy("m3", "m2")
+        assert them.kept()["_copy-m3"] == {"table": data}

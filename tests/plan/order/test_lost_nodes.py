@@ -72,7 +72,7 @@ def paused_before_the_next_try(world: World) -> None:
         (paused_before_the_next_try, "node c was paused meanwhile"),
         (lambda world: world.remove_node("c"), ""),
         (lambda world: world.remove_node("c", TaskState.SHUTDOWN), ""),
-        (lambda world: world.set_node("c", availability=Availability.DRAIN), ""),
+        (lambda world: world.set_node("c", availability=Availability.DRAIN, stops_stuck=True), ""),
     ],
 )
 def test_a_run_completes_without_a_node_that_is_gone(leave: Callable[[World], None], note: str, is_last: bool) -> None:
