@@ -30,6 +30,14 @@ def begin(data: Path) -> Path:
     return incoming
 
 
+def put_in_place(data: Path) -> None:
+    """Swap the complete data in, unmarked. This is `volume_procedures.put_move_in_place` without its checks.
+
+    Released; tools that test a file system call it.
+    """
+    volume_procedures.swap_in_move(*open_folder(data))
+
+
 def _is_mount_point(folder: Path) -> bool:
     """Also one of the same disk, which `os.path.ismount` misses. The kernel compares the mounts before it looks for the name."""
     try:

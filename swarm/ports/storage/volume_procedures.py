@@ -191,6 +191,11 @@ def put_move_in_place(
         folder.swap_in_move(StoredMarker(marker) if successor else None)
 
 
+def swap_in_move(storage: VolumeStorage, volume: str) -> None:
+    """Make `INCOMING` the mounted path, unmarked and without any check."""
+    _Folder(storage, volume).swap_in_move(None)
+
+
 def repair(storage: VolumeStorage, volume: str) -> None:
     """Give a volume its `_data` back if a crash has left it without one."""
     folder = _require(storage, volume)
