@@ -6,14 +6,16 @@ from collections.abc import Callable
 from typing import Any
 
 import trio
+from attrs import evolve
 
 from swarm.actors.agent.leases import LeaseKeeper
 from swarm.plan.nodes.leases import Leases
 from swarm.plan.progress import foresight
+from swarm.plan.services.context import ServiceContext
 from swarm.plan.volumes import failover, reconcile
 from swarm.plan.volumes.replication_planner import CopiesPlanner
 from swarm.ports.storage import volume_procedures as procedures
-from tests.sim.plants.volumes import Patch
+from tests.sim.plants.volumes import Patch, everywhere
 
 
 class _WithoutFlush:
@@ -42,6 +44,11 @@ def deleted_replica_still_counts() -> list[Patch]:
     return [(reconcile, "_is_confirmed", lambda *_: True)]
 
 
+def failover_has_no_age_limit() -> list[Patch]:
+    """`--on-loss copy` uses a replica of any age."""
+    return everywhere(failover.is_too_old, lambda *_: False)
+
+
 def silence_counts_as_off() -> list[Patch]:
     """A volume fails over from a silent node without an operator's word, and before its tasks have ended."""
     return [(failover, "_is_free", lambda *_: True)]
@@ -59,6 +66,16 @@ def only_the_guard_kills() -> list[Patch]:
         await trio.lowlevel.checkpoint()
 
     return [(LeaseKeeper, "_enforce", enforce)]
+
+
+def at_most_one_misses_running_tasks() -> list[Patch]:
+    """`svc update --at-most-one` does not replace the task, which therefore has no lease."""
+    compare = ServiceContext._compare
+
+    def ignore_flag(self: Any, old: Any) -> Any:
+        return compare(self, old and evolve(old, at_most_one=self.spec.at_most_one))
+
+    return [(ServiceContext, "_compare", ignore_flag)]
 
 
 def replaced_data_is_deleted() -> list[Patch]:
@@ -79,9 +96,11 @@ def drill_misses_a_failover() -> list[Patch]:
 PLANTS: dict[Callable[[], list[Patch]], str] = {
     replica_is_not_flushed: "4",
     deleted_replica_still_counts: "162",
+    failover_has_no_age_limit: "307",
     silence_counts_as_off: "49",
     copy_starts_before_the_lease_ends: "110",
     only_the_guard_kills: "163",
+    at_most_one_misses_running_tasks: "156",
     replaced_data_is_deleted: "5",
     drill_misses_a_failover: "19",
 }

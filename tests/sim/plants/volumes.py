@@ -11,6 +11,7 @@ from typing import Any
 
 from attrs import evolve
 
+from swarm.actors.control import volume_directories
 from swarm.actors.volumes import node_volumes
 from swarm.model import mounts
 from swarm.model.ids import NEVER
@@ -170,6 +171,11 @@ def external_volume_ignores_its_home() -> list[Patch]:
     return everywhere(local, local_volumes)
 
 
+def failback_starts_empty() -> list[Patch]:
+    """`volume update --home` accepts a node whose data is superseded or was set aside."""
+    return [(volume_directories, "_has_only_old_data", lambda *_: False)]
+
+
 def forgotten_volume_starts_stale() -> list[Patch]:
     """After `volume rm`, a new service adopts what a move has left on its node."""
     promote = procedures._Folder.promote_fresh
@@ -219,6 +225,7 @@ PLANTS: dict[Callable[[], list[Patch]], str] = {
     last_pass_has_no_deadline: "26",
     scale_down_keeps_the_empty_volume: "18",
     external_volume_ignores_its_home: "17",
+    failback_starts_empty: "180",
     forgotten_volume_starts_stale: "47",
     drain_leaves_idle_volumes: "17",
     rebalancing_leaves_data: "17",

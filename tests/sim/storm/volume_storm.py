@@ -42,9 +42,23 @@ THEMES = {
 failover needs a replica, a lost node and half a minute without a move or a promotion."""
 
 
-def draw_theme(seed: str) -> str:
-    """Return a seed's key in `THEMES`; empty for the half of the seeds that draw from everything."""
-    return Draw(f"kind of {seed}").pick([*THEMES, *[""] * len(THEMES)])
+NARROW_THEMES = {
+    "leases": ("fail_over_automatically", "volume-disk-full"),
+    "outages": ("list_volumes", "volume-node-lost-with-old-replicas"),
+    "failbacks": ("replicate", "fail_back", "volume-node-fenced"),
+}
+"""Themes of one seed in ten, for sequences that almost any other action would undo. They have one fault at a time."""
+
+
+def draw_theme(seed: str) -> tuple[str, ...]:
+    """Return the actions and faults to which a seed is limited; empty for the seeds that draw from everything."""
+    if (draw := Draw(f"narrow theme of {seed}")).one_in(10):
+        return draw.pick([*NARROW_THEMES.values()])
+    return Draw(f"kind of {seed}").pick([*THEMES.values(), *[()] * len(THEMES)])
+
+
+def _is_narrow(seed: str) -> bool:
+    return draw_theme(seed) in NARROW_THEMES.values()
 
 
 @define
@@ -67,7 +81,7 @@ class VolumeStorm(Storm):
         await trio.sleep(FIRST_WRITES_S)
         self._first_backup = await take_backup(world)
         actions, faults = self._draw_actions(world), self._draw_faults(world)
-        if story.restores_backup or story.draw.one_in(8):
+        if not _is_narrow(world.seed) and (story.restores_backup or story.draw.one_in(8)):
             await self._rage(actions, faults, self.minutes * 2 / 3)
             await self._lose_managers(world)
             await self._rage(actions, faults, self.minutes / 3)
@@ -112,7 +126,8 @@ class VolumeStorm(Storm):
             own = feature.actions()
             actions += own if isinstance(feature, Volumes | Copies) else dict.fromkeys(own)
         if theme := draw_theme(world.seed):
-            return [action for action in actions if getattr(action, "func", action).__name__ in THEMES[theme]]
+            actions += [feature.fail_back for feature in self.story.features if isinstance(feature, Volumes)]
+            return [action for action in actions if getattr(action, "func", action).__name__ in theme]
         draw = Draw(f"actions {world.seed}")
         omitted = [action for action in dict.fromkeys(actions) if draw.one_in(3)]
         return [action for action in actions if action not in omitted] or actions
@@ -121,6 +136,9 @@ class VolumeStorm(Storm):
         """Return this seed's faults. Those that aim at the machines with data are drawn more often."""
         aimed = {name: act for feature in self.story.features for name, act in feature.faults().items()}
 
+        if _is_narrow(world.seed) and (volumes := self.story.feature(Volumes)) is not None:
+            aimed["volume-node-lost-with-old-replicas"] = volumes.lose_node_with_old_replicas
+
         async def inject(name: str) -> None:
             world.fault(name)
             await (aimed.get(name) or FAULTS[name])(world)
@@ -128,7 +146,7 @@ class VolumeStorm(Storm):
         draw = Draw(f"faults {world.seed}")
         kept = [name for name in (*FAULTS, *aimed) if not draw.one_in(3)] or [*FAULTS]
         if theme := draw_theme(world.seed):
-            kept = [name for name in (*FAULTS, *aimed) if name in THEMES[theme]]
+            kept = [name for name in (*FAULTS, *aimed) if name in theme]
         return [partial(inject, name) for name in kept for _ in range(5 if name.startswith("volume") else 1)]
 
     async def _rage(self, actions: list[Action], faults: list[Action], minutes: float) -> None:
@@ -142,7 +160,10 @@ class VolumeStorm(Storm):
             while True:
                 await trio.sleep(draw.uniform(0.0, pause_s_max))
                 chosen = draw.pick(choices)
-                nursery.start_soon(partial(self._attempt, chosen) if is_action else chosen)
+                if not is_action and _is_narrow(seed):
+                    await chosen()  # a second fault would usually take the replica's node as well
+                else:
+                    nursery.start_soon(partial(self._attempt, chosen) if is_action else chosen)
 
         with trio.move_on_after(minutes * 60.0):
             async with trio.open_nursery() as nursery:

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from math import inf
 
 import trio
 from attrs import evolve
 
-from swarm.model.copies import EVERY_S_MIN, OnLoss
+from swarm.model.copies import EVERY_S_MIN, Copy, OnLoss
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.specs import (
@@ -226,7 +227,24 @@ class Volumes(Feature):
 
     async def set_home(self) -> None:
         """Run `swarm volume update --home`, which accepts the data on that node, or none if it never had any."""
-        name, node = self.pick_volume().name, self.pick_node()
+        await self._set_home(self.pick_volume().name, self.pick_node())
+
+    async def fail_back(self) -> None:
+        """Try to return to the node that had the data before a failover: scale to 0, `--home`, and scale back."""
+        lost = [
+            (volume.name, one) for volume in self.store.volumes.all() for one in volume.copies.lost if one.is_set_aside
+        ]
+        name, node = self.draw.pick([(name, node) for name, one in lost if (node := self.store.node(one.node_id))])
+        services = [one.spec for one in self.services_with(name) if isinstance(one.spec.mode, Replicated)]
+        for service in services:
+            await self.story.update(service.name, partial(evolve, mode=Replicated(0)))
+        await trio.sleep(self.draw.uniform(0.0, 3.0))
+        with suppress(SwarmError):
+            await self._set_home(name, node)
+        for service in services:
+            await self.story.update(service.name, partial(evolve, mode=Replicated(1)))
+
+    async def _set_home(self, name: str, node: Node) -> None:
         if (disk := self.volumes.disk_of(node.id)) is None:
             return
         tree = disk.mounted(name)
@@ -392,6 +410,24 @@ class Volumes(Feature):
             if self.draw.one_in(2):
                 await _kill_guards(node)
             await trio.sleep_forever()
+
+    async def lose_node_with_old_replicas(self, world: World) -> None:
+        """Replication from a worker fails for a while, and then the worker is cut off altogether."""
+        ids = {id for volume in self.store.volumes.all() if volume.copies.kept for id in volume.nodes}
+        nodes = [node for node in world.nodes.values() if node.node_id in ids and self._is_worker(node)]
+        if not nodes:
+            return
+        name = self.draw.pick(nodes).name
+        workers = [node.name for node in world.nodes.values() if node.name != name and self._is_worker(node)]
+        for other in workers:
+            world.network.block(other, name)
+        try:
+            await trio.sleep(self.draw.uniform(5.0, 20.0))
+            with _isolated(world, name):
+                await trio.sleep(self.draw.uniform(30.0, 45.0))
+        finally:
+            for other in workers:
+                world.network.unblock(other, name)
 
     async def _fill_disk(self, world: World) -> None:
         if (node := self._pick_holder()) is not None:
@@ -571,6 +607,15 @@ class Copies(Feature):
         for volume in self.store.volumes.all():
             for copy in volume.copies.kept:
                 disk = self._volumes.volumes.disk_of(copy.node_id)
-                if self.store.node(copy.node_id) and (disk is None or copy.moment not in disk.replicas(volume.name)):
+                if self.store.node(copy.node_id) and (disk is None or not self._has_snapshot(disk, volume, copy)):
                     return f"volume {volume.name} counts a replica that {copy.hostname} does not have"
         return ""
+
+    def _has_snapshot(self, disk: VolumeDisk, volume: Volume, copy: Copy) -> bool:
+        if copy.moment in disk.replicas(volume.name):
+            return True
+        # A failover that was not committed leaves the replica at the mounted path, where the next one uses it.
+        tree = None if copy.node_id in volume.nodes else disk.mounted(volume.name)
+        return (
+            tree is not None and bool(tree.writes) and tree.writes in self._volumes.rules.history(volume.name).snapshots
+        )
