@@ -26,7 +26,7 @@ import os
 import stat
 from collections import Counter
 from collections.abc import Generator, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import groupby
 from pathlib import Path
 from typing import IO
@@ -207,7 +207,8 @@ def punch_holes(root: Path) -> None:
             info, path = found.info, root / found.name
             if stat.S_ISREG(info.st_mode) and names.pop(info.st_ino, 0) == info.st_nlink:
                 attributes = tree_files.attributes(path, follow=False)
-                with open(found.place, "r+b") as opened:
+                # Without root, a read-only file keeps its zeros.
+                with suppress(PermissionError), open(found.place, "r+b") as opened:
                     _punch_file(opened)
                 # Like a write, fallocate sets the time and clears the file's capabilities.
                 tree_files.set_metadata(path, (info.st_uid, info.st_gid), info.st_mode, info.st_mtime_ns, attributes)
