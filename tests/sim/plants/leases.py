@@ -7,6 +7,7 @@ from typing import Any, Final
 import trio
 from attrs import evolve
 
+from swarm.actors.agent.leases import LeaseKeeper
 from swarm.executors.leased import LeasedController
 from swarm.model.states import Availability
 from swarm.plan.nodes.leases import Leases
@@ -38,12 +39,15 @@ def new_leader_trusts_silence() -> list[Patch]:
 
 
 def starts_without_a_lease() -> list[Patch]:
-    """A node that was cut off starts what it was about to start."""
+    """A node that was cut off starts what it was about to start, and its daemon does not kill that either."""
+
+    async def enforce(self: Any, id: str) -> None:
+        await trio.lowlevel.checkpoint()
 
     async def start(self: Any) -> Any:
         return await self.inner.start()
 
-    return [(LeasedController, "start", start)]
+    return [(LeasedController, "start", start), (LeaseKeeper, "_enforce", enforce)]
 
 
 def drain_starts_first() -> list[Patch]:
