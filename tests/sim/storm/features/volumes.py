@@ -267,6 +267,9 @@ class Volumes(Feature):
             return
         tree = disk.find(name, location)
         chosen = [*self._same_snapshots(disk, [location]), *([] if tree is None else [(name, tree)])]
+        # A directory that was deleted since its node's last report is still a choice, but permits no content.
+        meant = self.rules.used_together(name) if view.role == "replica" else {name}
+        chosen += [(other, Tree(frozenset({-1}))) for other in sorted(meant - {one for one, _ in chosen})]
         with self.rules.announcing(Loss.PROMOTE, chosen, disk):
             await self.story.ask(PromoteDirectory(name, view.id, token=view.token))
 
