@@ -139,7 +139,7 @@ def _trouble(view: StoreView, group: Sequence[Volume]) -> str:
         where = ", ".join(f"{volume.name} on {volume.homes[0].hostname}" for volume in group)
         return f"volumes that are used together are on different nodes: {where}"
     if not can_keep(view.node(source)):
-        return f"node {group[0].homes[0].hostname} cannot send it: it is down, older, or has no Docker Engine"
+        return f"node {group[0].homes[0].hostname} cannot give it: it is down, older, or has no Docker Engine"
     return ""
 
 

@@ -171,7 +171,7 @@ def test_volumes_of_one_service_on_different_nodes_cannot_be_copied() -> None:
     assert f"data on {home}, log on {other}" in trouble(world.store, world.volume())
     world.set_node(home, state=NodeState.DOWN)
     world.commit_all([_at(world.volume("log"), home)])
-    assert f"node {home} cannot send it" in trouble(world.store, world.volume())
+    assert f"node {home} cannot give it" in trouble(world.store, world.volume())
 
 
 def _at(volume: Volume, node: str) -> Update:
