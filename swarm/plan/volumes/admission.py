@@ -79,6 +79,8 @@ def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: 
         return _check_promotion(view, volume, home)
     if not is_owned or not may_grow(view, volume):
         return f"volume {volume.name} is on {listed([home.hostname for home in usable])}"
+    if volume.move is not None:  # a move has one source, and replaces what its target has
+        return f"volume {volume.name} is moving; another replica can begin its own data afterwards"
     if any(one.node_id == node.id and not one.is_set_aside for one in volume.copies.lost):
         return f"volume {volume.name} has older data on this node, which is being set aside"
     return ""

@@ -483,3 +483,15 @@ def test_move_right_after_naming_the_home_waits_for_the_nodes_next_scan(has_data
     world.pass_time(FIRST_REPORT_S)
     assert world.homes() == ["w2" if has_data else "w1"] and world.volume().move is None
     assert has_data or world.volume().move_failure.error == "volume data has no data on w1"
+
+
+def test_service_that_grows_during_a_move_begins_no_data_that_the_move_would_replace():
+    world = started(nodes="w1 w2")
+    world.held.add("copying")
+    world.move("w2")
+    world.scale(2, "db")
+    world.pass_time(10)
+    assert world.homes() == ["w1"] and world.marker("w2") is None
+    world.held.clear()
+    world.pass_time(30)
+    assert world.volume().homes[0].node_id == "w2" and len(world.where()) == 2 and world.problem() == ""
