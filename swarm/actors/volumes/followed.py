@@ -45,8 +45,8 @@ class FollowedActor(OperatorsActor, Generic[T]):
         sink.on_close(left)
 
     def _send(self, node: NodeId, tasks: T) -> None:
-        """Send a follower its tasks, unless it has them."""
-        if tasks != self._sent.get(node):
+        """Send a follower its tasks, unless it has them or has already closed its stream."""
+        if node in self._followers and tasks != self._sent.get(node):
             self._sent.pop(node, None)
             if self._followers[node].offer(tasks):
                 self._sent[node] = tasks

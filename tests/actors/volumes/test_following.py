@@ -69,6 +69,15 @@ async def test_a_node_with_nothing_to_do_hears_so_from_a_new_leader(
                 assert await tasks.receive() == nothing
 
 
+def test_orders_for_a_node_that_has_already_closed_its_stream_are_dropped() -> None:
+    router = SimpleNamespace(incident=None)
+    context = SimpleNamespace(store=None, raft=None, view=None, node_id="n", clock=None, router=router)
+    actor, sent = VolumeMoves(cast(ManagerContext, context)), []
+    actor._add_follower(NodeId("n"), SimpleNamespace(on_close=lambda left: left(), offer=sent.append))
+    actor._send(NodeId("n"), VolumeTasks())
+    assert sent == []
+
+
 @pytest.mark.parametrize(
     "report",
     [
