@@ -99,8 +99,13 @@ def promote_directory(view: StoreView, volume: Volume, request: PromoteDirectory
     choices = [(volume, chosen)]
     if chosen is not None and chosen.marker.role is DirectoryRole.REPLICA:
         group = [one for one in group_of(view, volume) if one.homes or one.name == volume.name]
-        # A volume that was already switched to another node has no common snapshot, and must not block the last replica.
-        group = [one for one in group if one.nodes == volume.nodes or find_directory(one, node.id, chosen.location)]
+        # A volume without that snapshot must not block the last replica, nor must one that was already switched elsewhere.
+        is_sound = find_problem(view, volume) is None and not any(is_lost(view.node(id)) for id in volume.nodes)
+        group = [
+            one
+            for one in group
+            if find_directory(one, node.id, chosen.location) or (is_sound and one.nodes == volume.nodes)
+        ]
         choices = [(one, _find_same_snapshot(one, chosen)) for one in group]
     promoted = {one.name: _promote(view, one, node, directory, ids) for one, directory in choices}
     changes: list[Change] = [*map(Update, promoted.values()), *_cancel_other_moves(view, promoted, [node.id])]

@@ -199,3 +199,19 @@ def test_oversized_report_is_refused(directories):
     with pytest.raises(SwarmError) as refused:
         check_directories(directories)
     assert refused.value.code is ErrorCode.INVALID
+
+
+def test_last_replica_can_be_promoted_alone_only_once_the_primary_is_gone():
+    world, spec = MarkerWorld("w1 w2"), database()
+    runtime = evolve(spec.task.runtime, mounts=(Mount("/data", "data"), Mount("/log", "log")))
+    world.start_on("w1", evolve(spec, task=evolve(spec.task, runtime=runtime)))
+    world.replicate()
+    world.held.add("copies")
+    world.disks["w2"] = {key: one for key, one in world.disks["w2"].items() if one.volume == "data"}
+    world.pass_time(1)
+    with pytest.raises(SwarmError, match="no replica of the same snapshot"):
+        promote(world, find_id(world, "replica"))
+    del world.disks["w1"]["data", ""]
+    world.pass_time(1)
+    promote(world, find_id(world, "replica"))
+    assert (world.homes(), world.homes("log")) == (["w2"], ["w1"])
