@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import trio
+
 from swarm.actors.context import NodeNet
 from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
 from swarm.ca.credentials import Credentials
@@ -34,6 +36,7 @@ USER = "anna"
 STACK = STACKS[0]
 OWNED = (STACK, *(name for _, name in NAMES))
 """The stack, and the secrets and configs that its services use."""
+APPLY_S = 0.5
 DIAL_S = 5.0
 ASK_S = 30.0
 
@@ -63,6 +66,8 @@ class Users(Feature):
         clock = SimClock(clock.skew_s, clock.epoch_s)
         self._laptop = SimMachine("laptop", SeededEntropy(f"laptop {self.world.seed}"), SimulatedMachine(), clock)
         await self.log_in()
+        # A manager ends the user's links when it applies the login, and the set-up of other features does not retry.
+        await trio.sleep(APPLY_S)
         self.story.send = self._send
 
     def actions(self) -> Sequence[Action]:
