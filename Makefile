@@ -12,6 +12,7 @@ PYTEST_ARGS ?=
 # Tests wait for real daemons much of the time, so more of them than processors run side by side.
 TESTERS ?= 6
 SEEDS ?= 200
+FEATURES ?= random
 JOBS ?= 2
 MINUTES ?= 10
 PYTHONS ?= $(shell for minor in 11 12 13 14 15; do if python3.$$minor -c '' 2>/dev/null; then echo python3.$$minor; fi; done)
@@ -65,7 +66,7 @@ pythons:
 
 # The long forms of what `make test` does briefly: SEEDS clusters under a seed; MINUTES of faults for real daemons.
 simulate: $(STAMP)
-	$(BIN)/python -m tests.sim 1 --seeds $(SEEDS) --jobs $(JOBS) --minutes 1.5
+	$(BIN)/python -m tests.sim 1 --seeds $(SEEDS) --jobs $(JOBS) --minutes 1.5 --features $(FEATURES)
 
 # Random input for every decoder of what peers, clients and files bring.
 fuzz: $(STAMP)
