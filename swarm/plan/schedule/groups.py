@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
+
+from attrs import evolve
 
 from swarm.model.ids import Instant
 from swarm.model.objects import Task
@@ -56,29 +59,41 @@ def place_group(turn: Turn, key: str, group: PendingGroup) -> bool:
 
 
 def _place_at_homes(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec) -> bool:
-    """As `_place`, for tasks that go where their volumes are."""
+    """As `place_group`, for tasks that go where their volumes are.
+
+    Each call examines all tasks, since one that is blocked says nothing about the next. A call that is cut short must
+    therefore have made progress that the next call keeps: a change, or work on the one shared pool.
+    """
     view, memory, service = turn.view, turn.memory, turn.view.service(group.service_id)
     assert service is not None, "the caller has looked"
     if group.explained_at + EXPLAIN_AGAIN_S > turn.now:
         turn.wake[key] = Instant(group.explained_at + EXPLAIN_AGAIN_S)
     standing = _standing(turn, group)
     standing.set_faults(memory.faulty(key, group, view, turn.now), memory.fleet)
-    for tasks, stay in by_stay(view, service, spec, _next(turn, group), turn.claims):
-        demand = memory.demand(spec, view, stay)
-        pool = memory.shared_pool(demand.need)
-        turn.nodes_left -= pool.catch_up(view, turn.nodes_left)
-        if turn.nodes_left <= 0:
-            return False
+    for tasks, stay in by_stay(view, service, spec, _next(turn, group, len(group.tasks)), turn.claims):
+        demand = memory.demand(spec, view)
+        if stay is None:
+            pool = memory.shared_pool(demand.need)
+            turn.nodes_left -= pool.catch_up(view, turn.nodes_left)
+            if not pool.is_current:
+                return False
+        else:
+            # Not cached: filtering the few nodes of a volume is cheaper than following the changes of all nodes.
+            demand = evolve(demand, need=evolve(demand.need, stay=stay))
+            pool = Pool(Demand(demand.need), memory.fleet)
+            pool.catch_up(view, len(stay.nodes) + 1)
         pour = Pour(pool, demand, standing)
-        placed = _put(turn, group, tasks, pour)
+        placed = _put(turn, group, tasks[: turn.changes_left], pour)
         for task in tasks[:placed]:
             claim(view, turn.claims, service, spec, task, memory.in_flight[task.id])
-        if placed < len(tasks) and key not in turn.wake:
+        if placed < len(tasks) and turn.changes_left > 0 and key not in turn.wake:
             blocked = () if stay else report.blocked(pour)
             error = why_not_there(view, stay, demand, memory.fleet, service) if stay else no_node_text(blocked)
-            for task in tasks[placed:]:
+            for task in takewhile(lambda _: turn.changes_left > 0, tasks[placed:]):
                 turn.explain(task, error, Reason(ReasonCode.NO_NODE, error, blocked))
         pour.close()
+        if turn.changes_left <= 0 and group.tasks:
+            return False
     if not group.tasks:
         memory.forget(key)
         return True
@@ -130,15 +145,15 @@ def _standing(turn: Turn, group: PendingGroup) -> GroupStanding:
 
 def _pour(turn: Turn, group: PendingGroup, pour: Pour) -> bool:
     """Place tasks. True when none is left or none fits, False when the plan's limits are reached."""
-    _put(turn, group, _next(turn, group), pour)
+    _put(turn, group, _next(turn, group, turn.changes_left), pour)
     return not group.tasks or pour.is_full
 
 
-def _next(turn: Turn, group: PendingGroup) -> list[Task]:
-    """The tasks of the group that this plan may still place."""
+def _next(turn: Turn, group: PendingGroup, count_max: int) -> list[Task]:
+    """Return the group's next tasks that still wait, at most `count_max`."""
     task_of = turn.view.task
     tasks: list[Task] = []
-    for id in group.next(turn.changes_left):
+    for id in group.next(count_max):
         task = task_of(id)
         if task is None or task.status.state > PENDING or task.desired > COMPLETE:
             group.drop(id)

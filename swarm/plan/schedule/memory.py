@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain, islice
 
-from attrs import evolve
-
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Node, Task, revision_key
 from swarm.model.published import node_ports
@@ -24,7 +22,6 @@ from swarm.plan.schedule.filters import is_offer_changed
 from swarm.plan.schedule.fleet import Fleet
 from swarm.plan.schedule.need import Demand, Need, Shape, need_of, shape_of
 from swarm.plan.schedule.pools import ENTRIES_MAX, GroupStanding, Pool
-from swarm.plan.volumes.placement import Stay
 
 RETRY = "*"
 """The key for all groups that found no node."""
@@ -307,18 +304,18 @@ class SchedulerMemory:
         self.in_flight.clear()
 
     # --- needs and pools -------------------------------------------------------------------------------------------
-    def demand(self, spec: ServiceSpec, view: StoreView, stay: Stay | None = None) -> Demand:
+    def demand(self, spec: ServiceSpec, view: StoreView) -> Demand:
         """The spec's requirements. All specs with the same shape share one `Need` object."""
-        return Demand(self.need(spec, view, stay), node_ports(spec), spec.task.placement.max_replicas)
+        return Demand(self.need(spec, view), node_ports(spec), spec.task.placement.max_replicas)
 
-    def need(self, spec: ServiceSpec, view: StoreView, stay: Stay | None = None) -> Need:
-        """The `Need` that all specs of this shape share, whose volumes are on the same nodes."""
-        shape = (shape_of(spec, view.networks), stay)
+    def need(self, spec: ServiceSpec, view: StoreView) -> Need:
+        """The `Need` that all specs of this shape share."""
+        shape = shape_of(spec, view.networks)
         need = self.needs.get(shape)
         if need is None:
             if len(self.needs) >= NEEDS_MAX:
                 self.needs.clear()
-            need = self.needs[shape] = evolve(need_of(spec, view.networks), stay=stay)
+            need = self.needs[shape] = need_of(spec, view.networks)
         return need
 
     def shared_pool(self, need: Need) -> Pool:

@@ -47,7 +47,7 @@ class Stay:
     text: str
     """Which volume is where: `volume pgdata is on w1`."""
     elsewhere: str = "would start with an empty one"
-    """What keeps the task from other nodes."""
+    """The reason why the task cannot run on other nodes."""
     names: tuple[str, ...] = ()
     """The volumes that can be moved."""
     remedy: str = ""

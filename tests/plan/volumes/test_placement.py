@@ -242,3 +242,20 @@ def test_whatever_happens_a_database_never_runs_on_a_second_node(steps: list[tup
     world.pass_time(600)
     assert world.where() == list(world.wrote["db"])
     assert nothing_to_do(world) == []
+
+
+@pytest.mark.parametrize("limit", ["turn.NODES_A_PLAN", "turn.PLACEMENTS_A_PLAN"])
+def test_slots_that_wait_for_their_volumes_do_not_starve_later_slots(monkeypatch, limit: str) -> None:
+    world = World("w1 w2 w3")
+    world.create(database(source="data-{{.Task.Slot}}", mode=Replicated(3)))
+    world.run()
+    nodes = {task.slot: task.node_id for task in world.running("db")}
+    world.scale(0, "db")
+    world.pass_time(60)
+    world.set_node(nodes[1], availability=PAUSE)
+    world.set_node(nodes[2], availability=PAUSE)
+    monkeypatch.setattr(f"swarm.plan.schedule.{limit}", 1)
+    monkeypatch.setattr("swarm.plan.schedule.memory.NEEDS_MAX", 1)
+    world.scale(3, "db")
+    world.pass_time(60)
+    assert world.where() == [nodes[3]]
