@@ -60,6 +60,8 @@ SHORTER = 0.8
 SILENCE_S = 120.0
 """A source reads files that have not changed without a word. 1 GB takes up to ten seconds, on a slow disk."""
 
+BATCH_BYTES = 2 << 20
+"""Bytes that a target writes in one call. On a busy machine, handing 64 KiB to a thread takes longer than writing them."""
 STOPPING_S = 3600.0
 """For so long, a target remembers what it has while the service stops."""
 
@@ -344,11 +346,11 @@ async def receive(
     assert not isinstance(answer.body, bytes), "an answer from the network is read in parts"
     receiver.begin()
     try:
-        async with aclosing(answer.body) as parts:
-            async for part in parts:
+        async with aclosing(answer.body) as parts, aclosing(_batch(parts, patience)) as batches:
+            async for batch in batches:
                 patience.deadline = math.inf  # this node's disk is no silence of the other one
                 try:
-                    await threads.run_sync(receiver.write, part, limiter=limiter)
+                    await threads.run_sync(receiver.write, batch, limiter=limiter)
                 except OSError as error:
                     kind = DiskFull if error.errno in (errno.ENOSPC, errno.EDQUOT) else CopyBroken
                     raise kind(f"the data cannot be written to {receiver.root}: {error.strerror}") from None
@@ -357,6 +359,20 @@ async def receive(
         receiver.close()
     if not receiver.is_whole:
         raise CopyBroken("the copy ended early")
+
+
+async def _batch(parts: AsyncIterator[bytes], patience: trio.CancelScope) -> AsyncGenerator[bytes, None]:
+    """Yield the parts joined to about `BATCH_BYTES`. Each part restarts the silence timeout of `patience`."""
+    held: list[bytes] = []
+    size = 0
+    async for part in parts:
+        patience.deadline = trio.current_time() + SILENCE_S
+        held.append(part)
+        size += len(part)
+        if size >= BATCH_BYTES:
+            yield b"".join(held)
+            held, size = [], 0
+    yield b"".join(held)
 
 
 async def carried_out(
