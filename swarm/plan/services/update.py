@@ -198,10 +198,14 @@ def _step_of(ctx: ServiceContext, slot: Slot) -> Task | None:
 def is_tried(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
     """Whether an update to the current revision has already replaced the slot's task.
 
-    Restarts prove it too: they stay in the history longer than the update's own task.
+    Restarts prove it too: they stay in the history longer than the update's own task. A task that was told to stop
+    without having failed, for example because its node lacks its volume, does not count.
     """
     return any(
-        task.origin in (Origin.UPDATE, Origin.RESTART) and task.revision == ctx.service.revision for task in tasks
+        task.origin in (Origin.UPDATE, Origin.RESTART)
+        and task.revision == ctx.service.revision
+        and (task.is_live or task.status.state in _FAILURES)
+        for task in tasks
     )
 
 

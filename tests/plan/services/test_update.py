@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from swarm.model.changes import Advance
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
@@ -463,3 +464,16 @@ def test_an_update_of_tasks_that_wait_for_room_looks_at_each_a_few_times(monkeyp
         world.settle()
         assert all(task.revision == world.service().revision for task in world.tasks() if task.is_live)
         assert looks <= 4 * replicas
+
+
+def test_a_start_first_step_that_is_withdrawn_before_it_runs_is_repeated() -> None:
+    """The volumes planner stops a task that is on the wrong node. The update then completed with the old task in place."""
+    world = started()
+    world.declare(spec(version="2", update=UpdateConfig(order=UpdateOrder.START_FIRST, monitor_s=1)))
+    world.settle()
+    world.place()
+    (step,) = [task for task in world.live() if world.program(task) == "2"]
+    world.commit(Advance(step.id, TaskState.SHUTDOWN))
+    world.pass_time(100)
+    assert set(world.programs()) == {"2"}
+    assert world.update_state() is UpdateState.COMPLETED
