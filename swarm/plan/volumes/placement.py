@@ -177,8 +177,8 @@ def places_of(view: StoreView, volume: LocalVolume, claimed: Collection[NodeId] 
     for home in () if stored is None else find_usable_homes(view, stored):
         node = node_of(view, home)
         found[home.node_id if node is None else node.id] = home.hostname or home.node_id
-    if stored is not None and _has_generation(stored) and not may_grow(view, stored):
-        return found  # a task elsewhere is about to be stopped
+    if stored is not None and _has_generation(stored) and (volume.is_external or not may_grow(view, stored)):
+        return found  # a task elsewhere is about to be stopped, or may never start and create the volume
     tasks = _find_owners(view, volume)
     users = [task for task in tasks if is_active(view, task)]
     if stored is None and not users:
@@ -282,14 +282,21 @@ def drop_extra_homes(view: StoreView, volume: Volume) -> Volume:
 
 def stop_misplaced_tasks(view: StoreView, volume: Volume) -> list[Advance]:
     """Return the changes that stop tasks on nodes without the volume's current data. Their replacements follow the data."""
-    if not _has_generation(volume) or may_grow(view, volume):
+    if not _has_generation(volume):
         return []
     usable = find_usable_homes(view, volume)
     nodes = {node.id for home in usable if (node := node_of(view, home)) is not None}
     where = listed([home.hostname for home in usable if home.hostname]) or "another node"
     reason = Reason(ReasonCode.CONSTRAINT, f"the data of volume {volume.name} is on {where}")
     misplaced = [task for task in unfinished_tasks(view, volume.name) if task.is_live and task.node_id not in nodes]
+    if may_grow(view, volume):  # only an owner can begin the volume on another node
+        misplaced = [task for task in misplaced if not has_written(task) and not _is_owner(view, task, volume.name)]
     return [Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in misplaced]
+
+
+def _is_owner(view: StoreView, task: Task, name: str) -> bool:
+    spec = view.spec_of(task)
+    return spec is not None and volume_names(spec, task.service_id, task.slot).get(name) in owned_volumes(spec)
 
 
 def has_the_only_data(view: StoreView, task: Task) -> bool:

@@ -10,9 +10,10 @@ from hypothesis import strategies as st
 from swarm.actors.control.volume_directories import set_homes
 from swarm.actors.control.volume_requests import move_volume, remove_volumes, volume_views
 from swarm.actors.volumes.orders import tasks_by_node
-from swarm.model.changes import Update
+from swarm.model.changes import Create, Update
 from swarm.model.copies import OnLoss
-from swarm.model.specs import EXTERNAL, Placement, ReplicatedJob
+from swarm.model.ids import TaskId
+from swarm.model.specs import EXTERNAL, Placement, Replicated, ReplicatedJob
 from swarm.model.states import Availability, MoveStep, NodeState, Role, TaskState
 from swarm.model.versions import VOLUME_GENERATIONS
 from swarm.model.volume_markers import Marker, continue_generation, derive_generation, start_generation
@@ -20,6 +21,7 @@ from swarm.plan.volumes.explain import loss_of
 from swarm.plan.volumes.failover import given_up
 from swarm.plan.volumes.forecast import assume_node_reports
 from swarm.plan.volumes.migration import ERROR_GRACE_S, FINAL_PASS_S_MIN, FIRST_REPORT_S, RETRY_S, apply_pass_report
+from swarm.plan.volumes.placement import stop_misplaced_tasks
 from swarm.plan.volumes.reconcile import reconcile
 from swarm.plan.volumes.replication import give_up_round
 from swarm.runtime.errors import SwarmError
@@ -358,6 +360,28 @@ def test_external_mount_follows_a_known_volume():
     world.create(database("dump", options=(EXTERNAL,)))
     world.pass_time(10)
     assert world.where("dump") == ["w3"]
+
+
+def test_external_mount_does_not_wait_where_a_growing_service_has_yet_to_start():
+    world = started()
+    world.create(pinned(database("busy", "other"), "w1"))
+    world.silent |= {"w2", "w3"}
+    world.scale(3, "db")
+    world.run()
+    world.create(database("dump", options=(EXTERNAL,)))
+    world.pass_time(10)
+    assert world.where("dump") == ["w1"]
+
+
+def test_external_task_without_data_on_its_node_is_replaced_while_a_service_may_grow():
+    world = started()
+    world.create(pinned(evolve(database("grows"), mode=Replicated(3)), "w1"))
+    world.create(database("dump", options=(EXTERNAL,)))
+    world.settle()
+    (task,) = world.live("dump")
+    misplaced = evolve(task, id=TaskId("misplaced"), slot=2, node_id="w2")
+    world.commit(Create(misplaced))
+    assert [change.task_id for change in stop_misplaced_tasks(world.store, world.volume())] == ["misplaced"]
 
 
 def test_external_volumes_that_exist_on_each_node_stay_independent():
