@@ -15,6 +15,7 @@ from swarm.model.changes import Update
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import ManagerStatus, Node
 from swarm.model.states import Role
+from swarm.plan.networks.directory import address_of
 
 
 @frozen
@@ -64,10 +65,16 @@ def _node_step(node: Node, member: KnownMember | None) -> RoleStep | None:
     if node.spec.desired_role is Role.MANAGER:
         status = None if member is None else ManagerStatus(member.raft_id, member.address)
         if node.role is not Role.MANAGER or node.manager != status:
-            return Update(evolve(node, role=Role.MANAGER, manager=status))
+            return _set_role(node, Role.MANAGER, status)
         return None
     if member is not None:
         return RemoveMember(member, "it is demoted")
     if node.role is not Role.WORKER or node.manager is not None:
-        return Update(evolve(node, role=Role.WORKER, manager=None))
+        return _set_role(node, Role.WORKER, None)
     return None
+
+
+def _set_role(node: Node, role: Role, manager: ManagerStatus | None) -> Update:
+    # A leader's own agent registers without an address, so the advertised host must serve until the next registration.
+    status = node.status if manager is not None else evolve(node.status, address=address_of(node))
+    return Update(evolve(node, role=role, manager=manager, status=status))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,6 +12,7 @@ from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import ManagerStatus, Node
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Role
+from swarm.plan.networks.directory import address_of
 from swarm.plan.nodes.roles import KnownMember, RemoveMember, node_steps, role_steps
 
 MEMBER = KnownMember(RaftId(7), NodeId("n"), "10.0.0.1:4242")
@@ -42,7 +44,14 @@ def test_a_demoted_manager_leaves_raft_before_it_is_a_worker() -> None:
     (first,) = role_steps([demoted], [MEMBER])
     assert isinstance(first, RemoveMember) and first.member == MEMBER
     (second,) = role_steps([demoted], [])
-    assert second == Update(node(Role.WORKER, Role.WORKER))
+    assert (second.object.role, second.object.manager) == (Role.WORKER, None)
+
+
+@pytest.mark.parametrize("desired", [Role.WORKER, Role.MANAGER])
+def test_a_node_keeps_its_address_when_it_leaves_raft(desired: Role) -> None:
+    """A leader's agent registers without one. Other nodes dropped their tunnels to it until it had registered again."""
+    (step,) = role_steps([node(desired, Role.MANAGER, STATUS)], [])
+    assert address_of(step.object) == "10.0.0.1"
 
 
 def test_a_member_without_a_node_is_evicted() -> None:
