@@ -52,10 +52,11 @@ class NodeKeys:
         if is_due(own, self.settings.generation, expiry_s if remotes else math.inf, now):
             own = (*own, self._new(own[-1].generation + 1))
         elif is_replaced(own, remotes, seen, self._quiet, expiry_s, now):
-            log.info("the key of this node's tunnels was replaced")
             own = own[-1:]
         if own != before and self._save(own):
             self.own = own
+            if len(own) < len(before):
+                log.info("the key of this node's tunnels was replaced")
         self._publish_all([key for key in self.own if not remotes or _has_device(seen, key)])
         return self.own != before
 
