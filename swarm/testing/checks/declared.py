@@ -119,6 +119,8 @@ def _job_problem(store: Store, service: Service, waiting: list[Task], under_way:
         if under_way != len(waiting) or (done != total and not waiting):
             return f"{done} of {total} completed, {under_way} under way, {len(waiting)} of them without room"
         return ""
+    if service.job_iteration not in service.open_iterations:  # nodes that join later wait for the next scheduled run
+        return f"{under_way} tasks are under way after their run" if under_way else ""
     missing = places - {task.node_id for task in (*completed, *waiting)}
     return f"not completed on {sorted(missing)}" if missing else ""
 
