@@ -1,7 +1,8 @@
 """Decides on which nodes a task with local volumes may run. Pure.
 
 A local volume is on the disk of one node, so a task that started elsewhere would find it empty. Tasks therefore go to the
-volume's homes. Another node gets a separate, empty volume only while a service has more replicas than the volume has homes.
+volume's homes. Another node gets a separate, empty volume only while a service has more replicas than the volume has homes,
+and at least one of them is up.
 
 Until the first task has started, the tasks that are assigned say where the volume will be. So two new services that share a
 volume meet on one node, whichever is placed first.
@@ -20,7 +21,7 @@ from swarm.model.mounts import owned_volumes, volume_names
 from swarm.model.objects import NEVER, Home, Move, Service, Task, Volume
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import Replicated, ServiceSpec
-from swarm.model.states import MoveStep, TaskState
+from swarm.model.states import MoveStep, NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.volumes.directories import find_directory, is_unmanaged, node_of
@@ -112,7 +113,7 @@ def _restrict_nodes(view: StoreView, service: Service, volume: LocalVolume, clai
     present = {id: name for id, name in places.items() if view.node(id) is not None}
     mode = service.spec.mode
     wanted = mode.replicas if isinstance(mode, Replicated) and not (volume.is_of_slot or volume.is_external) else 1
-    if not places or (present and len(present) < wanted):
+    if not places or (present and len(present) < wanted and (stored is None or not _is_lost(view, stored))):
         return _avoid_lost_data(view, stored)
     moves = "" if stored is None or stored.move is None else _describe_move(view, stored.move)
     text = f"volume {volume.name}{moves} is on {listed(sorted((present or places).values()))}"
@@ -167,7 +168,13 @@ def find_usable_homes(view: StoreView, volume: Volume) -> tuple[Home, ...]:
 def may_grow(view: StoreView, volume: Volume) -> bool:
     """Return whether a task may begin a separate, empty volume of this name on another node."""
     present = sum(node_of(view, home) is not None for home in volume.homes)
-    return 0 < present < count_homes_wanted(view, volume.name)
+    return 0 < present < count_homes_wanted(view, volume.name) and not _is_lost(view, volume)
+
+
+def _is_lost(view: StoreView, volume: Volume) -> bool:
+    """Return whether every node with the data is down or has left. A task elsewhere would replace the data, not add to it."""
+    nodes = [node_of(view, home) for home in volume.homes]
+    return bool(nodes) and all(node is None or node.status.state is NodeState.DOWN for node in nodes)
 
 
 def places_of(view: StoreView, volume: LocalVolume, claimed: Collection[NodeId] = ()) -> Places:

@@ -354,6 +354,17 @@ def test_scaling_back_returns_to_the_original_data(trouble):
     assert world.where() == world.homes() == ["w1"]
 
 
+def test_service_does_not_grow_onto_empty_volumes_while_all_of_its_data_is_lost():
+    world = started()
+    world.set_node("w1", state=NodeState.DOWN)
+    world.scale(3, "db")
+    world.pass_time(600)
+    assert world.homes() == ["w1"] and not {"w2", "w3"} & set(world.where())
+    world.set_node("w1", state=NodeState.READY)
+    world.pass_time(60)
+    assert len(world.where()) == 3
+
+
 def test_external_mount_follows_a_known_volume():
     world = started()
     world.move("w3")
