@@ -15,10 +15,7 @@ has changed since the last pass. Containers that a killed process left paused go
 from __future__ import annotations
 
 import json
-import logging
-import math
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,8 +25,9 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.images.transfer.client import PAUSED
-from swarm.actors.images.transfer.engine import EngineError, LocalEngine, NoEngine, message_of
+from swarm.actors.images.transfer.engine import EngineError, LocalEngine, message_of
 from swarm.actors.images.transfer.engine_volumes import EngineVolumes
+from swarm.actors.images.transfer.pauses import ContainerPauses, PauseFile
 from swarm.actors.images.transfer.peers import Dial
 from swarm.actors.images.transfer.resync import accept_manifest, iterate_in_thread, needs_manifest, send_manifest
 from swarm.actors.images.transfer.volume_data import (
@@ -60,20 +58,13 @@ from swarm.ports.storage.tree_manifest import punch_holes
 from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.tree_room import room_of
 from swarm.ports.storage.volume_storage import VolumeStorage
-from swarm.runtime.scope import to_the_end
 from swarm.wire.addresses import split_address
 
-log = logging.getLogger("swarm.volumes")
-
 PREFIX = "/copies/"
-CHECK_S = 5.0
-"""Between two checks whether a pause has still to end."""
 PAUSE_S_MAX = 10.0
 """A copy that would stop the containers for longer is given up."""
 LONG_PAUSE_S = 2.0
 """A round that fails after such a pause is given up too."""
-LATE_PAUSE_S = 60.0
-"""For how long a pause call that got no answer may still take effect."""
 PROBE_INTERVAL_S_MAX = 60.0
 """A round does not wait for a health check whose interval is longer."""
 PROBE_WAIT_S_MAX = 75.0
@@ -82,8 +73,6 @@ PROBE_POLL_S = 1.0
 GIVEN_UP_STATUS = 422
 NOT_ORDERED = "no copy of these volumes is made now"
 """The refusal of an unknown ticket. Targets recognize it by its text, which earlier releases send too."""
-_NOT_PAUSED = ("not paused", "not running", "no such container")
-"""Parts of the engine's refusals to unpause a container that does not need it."""
 SHORT_S = 1.0
 """Passes are repeated until one takes no longer, so that little is left for the pause."""
 PASSES_MAX = 4
@@ -120,9 +109,7 @@ class MomentCopies:
         self._whole: dict[str, tuple[str, float, float]] = {}
         """By the first volume: the last ticket whose copy is whole, when the data were so, and the pause."""
         self._busy = trio.CapacityLimiter(2)
-        self._pausing = trio.Lock()
-        self._unanswered: dict[str, float] = {}
-        """By container: until when a pause call that got no answer may still take effect."""
+        self._pauses = ContainerPauses(engine, PauseFile(self._record))
 
     @property
     def has_work(self) -> bool:
@@ -212,8 +199,7 @@ class MomentCopies:
 
     async def _hold(self, given: Given) -> float:
         """Take a snapshot of what has changed, and return the seconds for which containers were paused."""
-        async with self._pausing:
-            await self._unpause_recorded()
+        async with self._pauses.take_turn():
             users, began = await self._users(given), trio.current_time()
             try:
                 held, paused_s = await self._hold_while_paused(given, users)
@@ -226,72 +212,20 @@ class MomentCopies:
         return round(paused_s, 3) if users else 0.0
 
     async def _hold_while_paused(self, given: Given, users: list[str]) -> tuple[list[Held], float]:
-        began, unpaused = trio.current_time(), list[str]()
-
-        async def unpause() -> None:
-            unpaused.extend(await self._unpause_recorded())
-
-        try:
-            for user in users:
-                await self._pause(user)
+        async with self._pauses.pause(users) as pause:
             held = await threads.run_sync(kept_copies.hold, given.senders.values(), self._folder, PAUSE_S_MAX)
-        finally:
-            await to_the_end(unpause)
-        paused_s = trio.current_time() - began
-        if not {*users} <= {*unpaused} or await self._users(given) != users:
+        if not pause.has_held or await self._users(given) != users:
             kept_copies.forget(held)
             raise CopyBroken("a container started or stopped while the copy was made")
-        return held, paused_s
-
-    async def _pause(self, container: str) -> None:
-        """Pause a container. It is in the record from before the call until it is known not to be paused by this node."""
-        recorded = kept_copies.paused(self._record)
-        kept_copies.note_paused(self._record, [*dict.fromkeys((*recorded, container))])
-        self._unanswered[container] = trio.current_time() + LATE_PAUSE_S
-
-        async def call() -> None:
-            await self._engine.pause(container)
-            del self._unanswered[container]
-
-        try:
-            # If a daemon that stops abandoned the call, the unpause could overtake it.
-            await to_the_end(call)
-        except EngineError as error:
-            if "already paused" in str(error) and container not in recorded:
-                del self._unanswered[container]
-                kept_copies.note_paused(self._record, recorded)  # somebody else's pause is not ours to end
-            raise
-        if container in self._unanswered:
-            raise NoEngine(f"the engine did not pause container {container} in time")
+        return held, pause.seconds
 
     async def _users(self, given: Given) -> list[str]:
         """The running containers with one of the volumes."""
         return sorted({user for name in given.senders for user in await self._engine.volume_users(name)})
 
-    async def _unpause_recorded(self) -> list[str]:
-        """Unpause the containers in the record, and return those that were paused. Any that may still be stay in it."""
-        unpaused, remaining = list[str](), list[str]()
-        for container in kept_copies.paused(self._record):
-            try:
-                await self._engine.go_on(container)
-                unpaused.append(container)
-            except EngineError as error:
-                if isinstance(error, NoEngine) or not any(text in str(error).lower() for text in _NOT_PAUSED):
-                    log.warning("cannot unpause container %s: %s", container, error)
-                    remaining.append(container)
-                elif trio.current_time() < self._unanswered.get(container, -math.inf):
-                    remaining.append(container)
-        self._unanswered = {name: until for name, until in self._unanswered.items() if name in remaining}
-        with suppress(OSError):  # on a full disk the longer record stays, which is harmless
-            kept_copies.note_paused(self._record, remaining)
-        return unpaused
-
     async def run(self) -> None:
-        """Unpause containers that a killed process has paused, or for which the engine did not answer."""
-        while True:
-            async with self._pausing:
-                await self._unpause_recorded()
-            await trio.sleep(CHECK_S)
+        """End the pauses that an earlier process or an unanswered call has left."""
+        await self._pauses.run()
 
     # --- taking ----------------------------------------------------------------------------------------------------
     async def take(self, order: Mapping[str, Any]) -> dict[str, Any]:
