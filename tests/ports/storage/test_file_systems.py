@@ -12,6 +12,7 @@ import random
 import struct
 import subprocess
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from subprocess import PIPE
 
@@ -48,11 +49,16 @@ def encode_acl(user: int) -> bytes:
     return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
 
 
+def is_private(attribute: str) -> bool:
+    """Return whether only one kind of file system can have this attribute."""
+    return attribute.startswith(("trusted.SGI_ACL", "btrfs."))
+
+
 def snapshot(root: Path) -> dict[str, object]:
     """Return everything that a transfer must preserve."""
     found: dict[str, object] = {"hard links": twins(root)}
     for name, facts in content(root).items():
-        keys = [key for key in os.listxattr(root / name, follow_symlinks=False) if "SGI_ACL" not in key]
+        keys = [key for key in os.listxattr(root / name, follow_symlinks=False) if not is_private(key)]
         found[name] = facts, {key: os.getxattr(root / name, key, follow_symlinks=False) for key in keys}
     return found
 
@@ -186,21 +192,48 @@ def change_randomly(root: Path, draw: random.Random) -> None:
         shake(root, draw)
     paths = sorted(root.rglob("*"))
     for path in draw.sample(paths, min(len(paths), draw.randrange(3))):
-        kind = draw.choice(("owner", "mode", "acl"))
+        kind = draw.choice(("owner", "mode", "acl", "acl", "compression"))
         if kind == "owner" or path.is_symlink():
             os.lchown(path, draw.randrange(100), draw.randrange(100))
         elif kind == "mode":
             path.chmod(draw.randrange(0o10000))
+        elif kind == "compression":
+            with suppress(OSError):  # only btrfs has it
+                os.setxattr(path, "btrfs.compression", b"zstd")
         else:
             name = draw.choice((ACCESS_ACL, DEFAULT_ACL)) if path.is_dir() else ACCESS_ACL
             os.setxattr(path, name, encode_acl(draw.randrange(100)))
 
 
 def test_random_transfers_survive_power_loss(loop_disk: LoopDisk, tmp_path: Path, seed: int) -> None:
-    draw, source = random.Random(seed), make_tree(tmp_path / "source/data").parent
-    mover, replicator, holder, base = Sender(source), Sender(source), make_volume(loop_disk, "replicated"), ""
+    run_random_transfers(tmp_path, loop_disk, seed)
+
+
+@pytest.mark.needs("btrfs")
+def test_random_transfers_from_btrfs_survive_power_loss(loop_disk: LoopDisk, tmp_path: Path, seed: int) -> None:
+    with mount_new_disk("btrfs", tmp_path / "source") as source_disk:
+        run_random_transfers(source_disk.path, loop_disk, seed)
+
+
+@pytest.mark.needs("btrfs", "xfs")
+@pytest.mark.parametrize(
+    ("forgotten", "symptom"), [("_LOCAL_ATTRIBUTES", "posix_acl"), ("_HINT_ATTRIBUTES", "btrfs.compression")]
+)
+def test_random_transfers_find_planted_bugs(tmp_path: Path, monkeypatch, forgotten: str, symptom: str) -> None:
+    """The bugs drop ACLs on XFS, and fail a transfer on an attribute of btrfs."""
+    monkeypatch.setattr(tree_files, forgotten, ())
+    with mount_new_disk("btrfs", tmp_path / "source") as source, mount_new_disk("xfs", tmp_path / "target") as target:
+        with pytest.raises((AssertionError, OSError), match=symptom):
+            for seed in range(20):
+                run_random_transfers(source.path, target, seed)
+
+
+def run_random_transfers(folder: Path, loop_disk: LoopDisk, seed: int) -> None:
+    """Move and replicate a randomly changing tree from `folder` to the disk, which loses its power after each transfer."""
+    draw, source = random.Random(seed), make_tree(folder / f"source-{seed}/data").parent
+    mover, replicator, holder, base = Sender(source), Sender(source), make_volume(loop_disk, f"replicated-{seed}"), ""
     for number in range(4):
-        data = make_volume(loop_disk, f"moved-{number}")
+        data = make_volume(loop_disk, f"moved-{seed}-{number}")
         receiver = Receiver(arrivals.begin(data))
         for _ in range(draw.randint(1, 3)):
             if draw.random() < 0.5:
