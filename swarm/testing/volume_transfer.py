@@ -2,8 +2,8 @@
 
 Only the HTTP exchange and the copying of files are simulated. At each point at which the real process calls a procedure of
 `ports/storage/volume_procedures.py`, this one calls the same procedure. A pass takes virtual time, fails across a partition or on
-a full disk, and leaves its data unflushed unless it is the last pass of a move. A snapshot is instantaneous: containers are not
-paused. As with the real process, tickets and unfinished passes are forgotten when the daemon ends.
+a full disk, and leaves its data unflushed unless it is the last pass of a move. A snapshot is instantaneous; the pause before it
+is in `volume_pauses.py`. As with the real process, tickets and unfinished passes are forgotten when the daemon ends.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
+from math import inf
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 import trio
@@ -22,13 +23,16 @@ from swarm.model.states import MoveStep
 from swarm.plan.volumes.node_rules import decode_generation, format_day
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage import volume_procedures as procedures
+from swarm.ports.storage.kept_copies import PauseTooLong
 from swarm.ports.storage.tree_copy import CopyBroken
 from swarm.ports.storage.volume_storage import INCOMING, PARTIAL_REPLICA
 from swarm.testing.checks.volumes import VolumeRules
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.net import Life
 from swarm.testing.sim.volume_disk import Tree, VolumeDisk
+from swarm.testing.volume_pauses import pause_for_snapshot
 from swarm.testing.world import World
+from swarm.wire.messages.volume_moves import ReportCopyKept, ReportVolumeCopied
 
 T = TypeVar("T")
 Order: TypeAlias = Mapping[str, Any]
@@ -37,6 +41,13 @@ Result: TypeAlias = dict[str, Any]
 CONNECT_S = 5.0
 STEP_S = (0.0, 0.1)
 PASS_S = (0.05, 3.0)
+LONG_PAUSE_ONE_IN = 25
+"""Rounds that are given up because their pause would take too long."""
+RETRY_S_MIN = 60.0
+"""A target must not repeat such a round within this time."""
+ORDER_DELAY_S = 5.0
+"""A source may get its order this much later than the target, without an error for operators."""
+UNKNOWN_TICKET = "does not know the ticket"
 
 
 class Execute(Protocol):
@@ -55,6 +66,8 @@ class _Process:
     """The latest `give-volume` and `give-copy` order, by that name and volume."""
     finished: dict[str, float] = field(factory=dict)
     """By ticket: when the snapshot of a finished round was taken."""
+    given_up: dict[str, float] = field(factory=dict)
+    """By ticket: when a round was given up."""
     turns: defaultdict[str, trio.Lock] = field(factory=lambda: defaultdict(trio.Lock))
 
 
@@ -70,6 +83,15 @@ class SimTransfer:
         self._disks = disks
         self._execute = execute
         self._processes: dict[str, _Process] = {}
+        self._refused_at: dict[str, float] = {}
+        """By ticket: when a source first refused it as unknown."""
+        world.checkers.on_message.append(self._check_report)
+
+    def _check_report(self, message: object) -> None:
+        if isinstance(message, ReportCopyKept | ReportVolumeCopied) and UNKNOWN_TICKET in message.error:
+            waited_s = trio.current_time() - self._refused_at[message.ticket]
+            if waited_s < ORDER_DELAY_S:
+                self._world.checkers.fail(f"a target reports an error {waited_s:.1f} s after it overtook its source")
 
     def orders(self) -> Mapping[str, Callable[..., Awaitable[Result]]]:
         """Return the handlers for `EngineHooks.orders`. The engine fails the story on any other order."""
@@ -123,7 +145,8 @@ class SimTransfer:
             raise CopyBroken(f"{there} refuses the connection")
         offer = source.offers.get((do, _list_volumes(order)[0]))
         if offer is None or offer["ticket"] != order["ticket"]:
-            raise NotOrdered(f"{there} does not know the ticket")
+            self._refused_at.setdefault(order["ticket"], trio.current_time())
+            raise NotOrdered(f"{there} {UNKNOWN_TICKET}")
         return source, offer
 
     async def _send(self, source: _Process, target: _Process) -> None:
@@ -173,6 +196,7 @@ class SimTransfer:
         for name in await self._run(source, partial(_read_snapshot, offer)):
             await self._run(target, partial(_prepare_target, name))
         await self._send(source, target)
+        await self._pause(source, target, order)
         snapshot = await self._run(source, partial(_read_snapshot, offer))
         taken_at, now = trio.current_time(), target.disk.machine.clock.now()
         for name, tree in snapshot.items():
@@ -194,6 +218,18 @@ class SimTransfer:
             await self._run(target, finish)
         self._world.checkers.probe("volume replicated")
         return taken_at
+
+    async def _pause(self, source: _Process, target: _Process, order: Order) -> None:
+        """Pause the containers of a round. Raises `CopyBroken`, or `PauseTooLong` if the round is given up."""
+        names, ticket = _list_volumes(order), order["ticket"]
+        if trio.current_time() < target.given_up.get(ticket, -inf) + RETRY_S_MIN:
+            self._world.checkers.fail(f"a round of volume {names[0]} that was given up pauses its service again")
+        containers = sorted({user.container for name in names for user in source.disk.users(name)})
+        await pause_for_snapshot(self._world, self._entropy, containers)
+        if containers and self._entropy.integer(1, LONG_PAUSE_ONE_IN) == 1:
+            self._world.fault("pause-too-long")
+            target.given_up[ticket] = trio.current_time()
+            raise PauseTooLong("the pause would take too long")
 
     async def _use_copy(self, target: _Process, order: Order) -> Result:
         arguments = order["volumes"], order["moment"], order["date"], order["successors"]

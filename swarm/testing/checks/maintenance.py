@@ -1,4 +1,7 @@
-"""Checks that planned maintenance discards no data and no work: rebalancing, draining a node with a job, and a drill."""
+"""Checks that planned maintenance discards no data and no work: rebalancing, draining a node with a job, and a drill.
+
+Also checks that no change of a service or a replication rule prepares an unsafe failover.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,13 @@ import trio
 from swarm.model.copies import OnLoss
 from swarm.model.events import Event
 from swarm.model.ids import NodeId, TaskId
-from swarm.model.objects import Task, Volume
+from swarm.model.mounts import owned_volumes
+from swarm.model.objects import Service, Task, Volume
 from swarm.model.reasons import ReasonCode
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import MountType, NodeState, TaskState
 from swarm.plan.services.moves import is_sent_away
+from swarm.plan.volumes.groups import group_of
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.checks.volumes import DECISION_S, VolumeRules
 from swarm.wire.messages.drills import StandStill
@@ -31,9 +36,12 @@ class MaintenanceRules:
         self._running_since: dict[TaskId, float] = {}
         self._replicated_since: dict[str, float] = {}
         """For each volume that would fail over by itself: since when that has been so."""
+        self._automatic_since: dict[str, float] = {}
+        """For each volume with `--on-loss copy`: since when it has had that rule."""
         checkers.on_event.append(self._see_event)
         checkers.on_message.append(self._see_message)
         checkers.on_restore.append(lambda index: self._replicated_since.clear())
+        checkers.on_restore.append(lambda index: self._automatic_since.clear())
 
     def _see_message(self, message: object) -> None:
         if isinstance(message, BeginMove):
@@ -45,12 +53,36 @@ class MaintenanceRules:
         before, after = event.before, event.after
         if isinstance(before, Task) and isinstance(after, Task):
             self._check_eviction(before, after)
+        elif isinstance(before, Service) and isinstance(after, Service):
+            self._check_lease_is_kept(before, after)
         elif isinstance(after, Volume):
+            self._check_replicas_are_released(before, after)
             rule, is_at_rest = after.copies.rule, after.move is None and after.verification is None
+            since = self._automatic_since.pop(after.name, trio.current_time())
+            if rule.on_loss is OnLoss.COPY:
+                self._automatic_since[after.name] = since
             if rule.on_loss is OnLoss.COPY and rule.max_age_s is None and after.copies.kept and is_at_rest:
                 self._replicated_since.setdefault(after.name, trio.current_time())
             else:
                 self._replicated_since.pop(after.name, None)
+
+        elif isinstance(before, Volume):
+            self._automatic_since.pop(before.name, None)
+
+    def _check_lease_is_kept(self, before: Service, after: Service) -> None:
+        if not before.spec.at_most_one or after.spec.at_most_one:
+            return
+        for name in owned_volumes(after.spec):
+            # A rule that is being set at the same time may be committed first.
+            if self._automatic_since.get(name, inf) < trio.current_time() - DECISION_S:
+                self._checkers.fail(f"{after.spec.name} loses --at-most-one although volume {name} has --on-loss copy")
+
+    def _check_replicas_are_released(self, before: object, after: Volume) -> None:
+        if not isinstance(before, Volume) or not before.copies.rule.count or after.copies.rule.count:
+            return
+        is_alone = len(group_of(self._checkers.store, after)) == 1  # otherwise the rule of another volume may apply
+        if is_alone and after.copies.kept and after.copies.recovery is None:
+            self._checkers.fail(f"volume {after.name} still counts a replica after --copies 0")
 
     def _check_eviction(self, before: Task, after: Task) -> None:
         store, now = self._checkers.store, trio.current_time()

@@ -85,7 +85,7 @@ class Permit:
 
 @define(eq=False)
 class Restore:
-    """What a restored backup knows of a volume."""
+    """The state of a volume in a restored backup."""
 
     at: float
     is_known: bool

@@ -9,12 +9,18 @@ import trio
 from attrs import evolve
 
 from swarm.actors.agent.leases import LeaseKeeper
+from swarm.actors.control import volume_requests
+from swarm.actors.images.transfer import volume_data
+from swarm.actors.images.transfer.pauses import ContainerPauses
+from swarm.actors.volumes import node_volumes
 from swarm.plan.nodes.leases import Leases
 from swarm.plan.progress import foresight
+from swarm.plan.services import automatic_failover
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.volumes import failover, reconcile
 from swarm.plan.volumes.replication_planner import CopiesPlanner
 from swarm.ports.storage import volume_procedures as procedures
+from swarm.ports.storage.kept_copies import PauseTooLong
 from tests.sim.plants.volumes import Patch, everywhere
 
 
@@ -93,6 +99,36 @@ def drill_misses_a_failover() -> list[Patch]:
     return [(foresight, "PLANNERS", tuple([one for one in foresight.PLANNERS if one is not CopiesPlanner]))]
 
 
+def rollback_removes_at_most_one() -> list[Patch]:
+    """A rollback or an update takes `--at-most-one` away while `--on-loss copy` stays."""
+    return everywhere(automatic_failover.find_newly_unprotected_volume, lambda *_: None)
+
+
+def replica_outlives_its_rule() -> list[Patch]:
+    """`--copies 0` keeps the last replica on record, where a failover would use it at any age."""
+    return [(volume_requests, "_release_replicas", lambda volume: volume)]
+
+
+def stop_leaves_a_container_paused() -> list[Patch]:
+    """A container is recorded only once the call that pauses it has returned."""
+
+    async def pause_one(self: Any, container: str) -> None:
+        await self._engine.pause(container)
+        self._record.write([*self._record.read(), container])
+
+    return [(ContainerPauses, "_pause_one", pause_one)]
+
+
+def long_pause_is_retried() -> list[Patch]:
+    """A round whose pause was too long is retried like any other failure."""
+    return [(volume_data._ERROR_KINDS, PauseTooLong, "later")]
+
+
+def early_target_reports_an_error() -> list[Patch]:
+    """A target that asks before the source has its order tells operators about it."""
+    return [(node_volumes.QUIET_S, "early", 0.0)]
+
+
 PLANTS: dict[Callable[[], list[Patch]], str] = {
     replica_is_not_flushed: "4",
     deleted_replica_still_counts: "162",
@@ -103,5 +139,10 @@ PLANTS: dict[Callable[[], list[Patch]], str] = {
     at_most_one_misses_running_tasks: "156",
     replaced_data_is_deleted: "5",
     drill_misses_a_failover: "19",
+    rollback_removes_at_most_one: "1",
+    replica_outlives_its_rule: "1",
+    stop_leaves_a_container_paused: "1",
+    long_pause_is_retried: "1",
+    early_target_reports_an_error: "1",
 }
 """Each with a seed that has found it."""

@@ -471,10 +471,11 @@ class Volumes(Feature):
         spec = self.store.spec_of(task)
         if spec is None or task.status.state > TaskState.PENDING:
             return False
-        volumes = [self.store.volumes.named(name) for name in mounted_names(spec, task.slot)]
-        volumes = [volume for volume in volumes if volume is not None and volume.homes]
-        places = [self._find_places(volume, spec) for volume in volumes if volume is not None]
-        if not places or not all(places) or any(self._must_move(volume) for volume in volumes if volume is not None):
+        stored = {name: self.store.volumes.named(name) for name in mounted_names(spec, task.slot)}
+        volumes = {name: volume for name, volume in stored.items() if volume is not None and volume.homes}
+        places = [self._find_places(volume, spec) for volume in volumes.values()]
+        places += filter(None, [self._find_future_places(name) for name in stored if name not in volumes])
+        if not places or not all(places) or any(map(self._must_move, volumes.values())):
             return False
         nodes = [self.store.node(id) for id in set.intersection(*places)]
         return not any(node is not None and fits(self.store, task, node) for node in nodes)
@@ -484,6 +485,11 @@ class Volumes(Feature):
         is_single = not isinstance(spec.mode, Replicated) or spec.mode.replicas <= 1
         homes = [home for home in volume.homes if not (is_single and home.is_extra)] or volume.homes
         return {home.node_id for home in homes if self.store.node(home.node_id) is not None}
+
+    def _find_future_places(self, name: str) -> set[NodeId]:
+        """Return the nodes on which tasks will create the volume once their start order lets them run."""
+        tasks = [task for task in self.store.tasks() if task.is_live and task.is_on_node and task.waits_for]
+        return {it.node_id for it in tasks if (spec := self.store.spec_of(it)) and name in mounted_names(spec, it.slot)}
 
     def _must_move(self, volume: Volume) -> bool:
         """Return whether the volume is on a drained node, although another node suits all services that depend on it."""
