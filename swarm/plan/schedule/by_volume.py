@@ -61,12 +61,15 @@ def _both(one: Stay | None, other: Stay | None) -> Stay | None:
 def _in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
     """Usable nodes on which the task would write beside another one of its slot, such as one that returned with its node.
 
-    One that its node holds back may come earlier, and a step of a start-first update is meant to.
+    One that its node holds back may come earlier. A step of a start-first update is meant to, and so is its restart.
     """
     orders = [config.order for config in (service.spec.update, service.spec.rollback) if config is not None]
-    if task.desired is TaskState.READY or (task.origin is Origin.UPDATE and UpdateOrder.START_FIRST in orders):
+    is_start_first = UpdateOrder.START_FIRST in orders
+    if task.desired is TaskState.READY or (is_start_first and task.origin is Origin.UPDATE):
         return frozenset()
-    others = view.slots_of_service(task.service_id).get(task.slot, ())
+    others: Iterable[Task] = view.slots_of_service(task.service_id).get(task.slot, ())
+    if is_start_first and task.origin is Origin.RESTART:
+        others = [other for other in others if other.revision == task.revision or not other.is_live]
     nodes = {other.node_id for other in others if other.is_on_node}
     is_held = is_held_by_failed_move(view, service.spec, service.id, task.slot)
     return frozenset([id for id in nodes if (node := view.node(id)) is not None and (is_held or is_ready(node))])

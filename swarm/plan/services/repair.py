@@ -138,6 +138,9 @@ def drop_surplus(ctx: ServiceContext, good: list[Task], work: Repair) -> list[Ta
     fresh = [task for task in good if ctx.is_clean(task)]
     stale = [task for task in good if task not in fresh]
     best, old = best_of(fresh), best_of(stale)
+    if best is not None and old is not None and _is_needless_replacement(best, old):
+        stop_others(old, fresh, work)
+        best = None
     if best is not None and (best.status.state is TaskState.RUNNING or _goes_before(ctx, best)):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
         how = "runs in its slot" if best.status.state is TaskState.RUNNING else "takes its place"
@@ -155,6 +158,15 @@ def stop_others(kept: Task, tasks: Iterable[Task], work: Repair) -> None:
     for task in tasks:
         if task is not kept:
             work.stop(task, ReasonCode.SURPLUS, f"its slot has another task, {short(kept.id)}, which is kept")
+
+
+def _is_needless_replacement(task: Task, old: Task) -> bool:
+    """Return whether the task has no node yet, and was to replace one that can stay on its node after all.
+
+    It may need the old task's port or volume, and would then wait forever. The update replaces the old task in its turn.
+    """
+    replaces_old = task.reason is not None and task.reason.previous_task == old.id
+    return replaces_old and task.origin in (Origin.LOSS, Origin.DRAIN) and task.status.state <= TaskState.PENDING
 
 
 def _goes_before(ctx: ServiceContext, step: Task) -> bool:

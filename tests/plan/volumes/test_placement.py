@@ -10,8 +10,19 @@ from hypothesis import strategies as st
 from swarm.model.changes import Create, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus
-from swarm.model.specs import ANYWHERE, EXTERNAL, Global, Mode, Placement, Replicated, ReplicatedJob
-from swarm.model.states import Availability, NodeState, Role
+from swarm.model.specs import (
+    ANYWHERE,
+    EXTERNAL,
+    Global,
+    Mode,
+    Placement,
+    Replicated,
+    ReplicatedJob,
+    RestartPolicy,
+    ServiceSpec,
+    UpdateConfig,
+)
+from swarm.model.states import Availability, FailureAction, NodeState, Role, TaskState, UpdateOrder
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.schedule.explain import explain
 from tests.plan.volumes.world import World, database, machine
@@ -259,3 +270,40 @@ def test_slots_that_wait_for_their_volumes_do_not_starve_later_slots(monkeypatch
     world.scale(3, "db")
     world.pass_time(60)
     assert world.where() == [nodes[3]]
+
+
+def test_an_update_continues_when_a_lost_node_returns_with_the_old_task() -> None:
+    """The replacement had the new spec, so it waited for the old task's volume while the old task waited for it to run."""
+    world = World("w1 w2")
+    world.create(database())
+    world.run()
+    (home,) = world.where()
+    world.silent.add(home)
+    world.set_node(home, state=NodeState.DOWN)
+    world.rehearsal.now += 600
+    world.declare(database(image="2"))
+    world.pass_time(60)
+    world.silent.clear()
+    world.set_node(home, state=NodeState.READY)
+    world.pass_time(60)
+    assert world.programs("db") == ["2"] and world.where() == [home]
+
+
+def test_a_failed_start_first_step_is_restarted_beside_the_old_task() -> None:
+    def declare(image: str) -> ServiceSpec:
+        spec, update = (
+            database(image=image),
+            UpdateConfig(order=UpdateOrder.START_FIRST, failure_action=FailureAction.CONTINUE),
+        )
+        return evolve(spec, update=update, task=evolve(spec.task, restart=RestartPolicy(delay_s=0)))
+
+    world = World("w1")
+    world.checks.clear()  # start-first lets two tasks write
+    world.create(declare("1"))
+    world.run()
+    world.declare(declare("2"))
+    world.settle()
+    (step,) = [task for task in world.live("db") if world.program(task) == "2"]
+    world.report(step.id, TaskState.FAILED, exit_code=1)
+    world.pass_time(60)
+    assert world.programs("db") == ["2"]
