@@ -531,4 +531,5 @@ class VolumeRules:
         scaled = {id for id, until in self._scaled_until.items() if until == inf}
         used = {writer.volume for writer in self.writers() if not self.history(writer.volume).services & scaled}
         served = {writer.volume for writer in self.writers() if not writer.branch.is_secondary}
-        return {name for name in used - served if not self.history(name).permits}
+        histories = [self.history(name) for name in used - served]
+        return {history.name for history in histories if not history.permits and not history.may_conflict}

@@ -222,10 +222,13 @@ def test_random_transfers_from_btrfs_survive_power_loss(loop_disk: LoopDisk, tmp
 def test_random_transfers_find_planted_bugs(tmp_path: Path, monkeypatch, forgotten: str, symptom: str) -> None:
     """The bugs drop ACLs on XFS, and fail a transfer on an attribute of btrfs."""
     monkeypatch.setattr(tree_files, forgotten, ())
-    with mount_new_disk("btrfs", tmp_path / "source") as source, mount_new_disk("xfs", tmp_path / "target") as target:
-        with pytest.raises((AssertionError, OSError), match=symptom):
-            for seed in range(20):
-                run_random_transfers(source.path, target, seed)
+    with (
+        mount_new_disk("btrfs", tmp_path / "source") as source,
+        mount_new_disk("xfs", tmp_path / "target") as target,
+        pytest.raises((AssertionError, OSError), match=symptom),
+    ):
+        for seed in range(20):
+            run_random_transfers(source.path, target, seed)
 
 
 def run_random_transfers(folder: Path, loop_disk: LoopDisk, seed: int) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from swarm.model.objects import Service
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
+from swarm.model.store.store import Store
 from swarm.plan import reap
 from swarm.plan.schedule import enforce
 from swarm.plan.schedule.memory import SchedulerMemory
@@ -30,6 +31,12 @@ def poisonous(planner: str, bug: int, replicas: int) -> ServiceSpec:
 def is_poisonous(service: Service) -> bool:
     """Whether some planner fails on it."""
     return _planner_of(service.spec.task) != ""
+
+
+def has_poisonous_pending_task(store: Store, service: Service) -> bool:
+    """Return whether a task of an earlier revision, which the scheduler fails on, still waits for a node."""
+    specs = [store.spec_of(task) for task in store.tasks_of_service(service.id) if task.is_live and not task.node_id]
+    return any(spec is not None and _planner_of(spec.task) == "scheduler" for spec in specs)
 
 
 def _planner_of(task: TaskSpec) -> str:

@@ -209,7 +209,8 @@ class Storm:
         """Remove what planners fail on, also what somebody had asked for before and comes late."""
         while True:
             for service in tuple(world.checkers.store.services()):
-                if poison.is_poisonous(service) and service.spec.mode != Replicated(0):
+                is_stuck = poison.has_poisonous_pending_task(world.checkers.store, service)
+                if is_stuck or (poison.is_poisonous(service) and service.spec.mode != Replicated(0)):
                     try:
                         await world.ask(manager(world), RemoveService(service.id))
                     except SwarmError as error:
