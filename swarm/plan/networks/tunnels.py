@@ -266,6 +266,9 @@ def is_replaced(
     for remote in remotes:
         keys = [key.public for key in remote.keys]
         if not any(_answers(seen, old, key, now) for key in keys):
+            # A device that was created again after a reboot has had no handshakes, although nodes still send to it.
+            if keys and not any(now - quiet[key].since >= QUIET_S for key in keys if key in quiet):
+                return False
             continue
         if not any(_answers(seen, new, key, now) for key in keys):
             return False

@@ -21,6 +21,7 @@ from swarm.plan.networks.tunnels import (
     Quiet,
     Remote,
     SeenDevice,
+    SeenPeer,
     TunnelRoute,
     is_due,
     is_replaced,
@@ -233,3 +234,12 @@ def test_a_key_pair_is_one_that_wireguard_knows() -> None:
     private = bytes.fromhex("77076d0a7318a57d3c16c17251b26645df4c8099f0fb4c0e3b9f4a6b1e2b1c2a")[:TUNNEL_KEY_BYTES]
     made, known = key_pair(private)
     assert len(made) == len(known) == 44 and key_pair(private) == (made, known)
+
+
+def test_the_old_key_is_kept_until_a_recreated_device_has_had_time_for_handshakes() -> None:
+    own = OwnKey(1, "old", "", Instant(0)), OwnKey(2, "new", "", Instant(0))
+    remotes = [Remote(NodeNumber(2), "w1", (TunnelKey(1, "theirs"),))]
+    seen = {device_of(key.generation): SeenDevice(key.public, {"theirs": SeenPeer("w1:1", frozenset())}) for key in own}
+    quiet = listen({}, own, seen, Instant(100))
+    assert not is_replaced(own, remotes, seen, quiet, DAY_S, Instant(100))
+    assert is_replaced(own, remotes, seen, quiet, DAY_S, Instant(120)), "a node that is down must not hold it up"
