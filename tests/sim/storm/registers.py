@@ -103,7 +103,12 @@ class Registers:
             self.history.append(Operation(client, register, kind, value, start, end, result, expected=expected))
 
     def judge(self, world: World) -> None:
-        """Look at all that happened, and at nothing of it again. What cannot be judged is a violation, too."""
+        """Check the history at the end of a story. An empty one is a violation, too."""
+        self._check_history(world)
+        if not self._answered:
+            world.checkers.fail("no client was ever answered: there is no history to judge")
+
+    def _check_history(self, world: World) -> None:
         try:
             violation = check(self.history)
         except TooHard as error:
@@ -113,12 +118,10 @@ class Registers:
             world.checkers.fail(str(violation))
         self._judged += sum(operation.result is not Result.FAIL for operation in self.history)
         world.checkers.probes["operations judged"] = self._judged
-        if not self._answered:
-            world.checkers.fail("no client was ever answered: there is no history to judge")
 
     def restored(self, world: World) -> None:
         """The cluster is as of a backup: a new history begins, with what the registers hold now."""
-        self.judge(world)
+        self._check_history(world)
         cluster, now = world.checkers.store.cluster, trio.current_time()
         assert cluster is not None, "a backup holds a cluster"
         self.history = [
