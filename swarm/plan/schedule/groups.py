@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import takewhile
+from itertools import islice
 
 from attrs import evolve
 
-from swarm.model.ids import Instant
+from swarm.model.ids import Instant, TaskId
 from swarm.model.objects import Task
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import ServiceSpec
@@ -16,11 +16,12 @@ from swarm.plan.schedule import report
 from swarm.plan.schedule.by_volume import by_stay, claim, why_not_there
 from swarm.plan.schedule.companions import companion_of, is_bound
 from swarm.plan.schedule.filters import no_node_text
-from swarm.plan.schedule.memory import PendingGroup
+from swarm.plan.schedule.memory import PendingGroup, Scan
 from swarm.plan.schedule.need import Demand
 from swarm.plan.schedule.place import Pour
 from swarm.plan.schedule.pools import GroupStanding, Pool
 from swarm.plan.schedule.turn import Turn
+from swarm.plan.volumes.placement import Stay
 
 EXPLAIN_AGAIN_S = 1.0
 """Seconds between two updates of a blocked group's explanation."""
@@ -61,49 +62,70 @@ def place_group(turn: Turn, key: str, group: PendingGroup) -> bool:
 def _place_at_homes(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec) -> bool:
     """As `place_group`, for tasks that go where their volumes are.
 
-    Each call examines all tasks, since one that is blocked says nothing about the next. A call that is cut short must
-    therefore have made progress that the next call keeps: a change, or work on the one shared pool.
+    One blocked task says nothing about the next, so all are examined. A call that reaches the plan's limits has always made
+    progress, and the next one continues behind it.
     """
     view, memory, service = turn.view, turn.memory, turn.view.service(group.service_id)
     assert service is not None, "the caller has looked"
     if group.explained_at + EXPLAIN_AGAIN_S > turn.now:
         turn.wake[key] = Instant(group.explained_at + EXPLAIN_AGAIN_S)
+    scan = group.scan = group.scan or Scan(dict.fromkeys(group.next(len(group.tasks))), memory.wakeups)
+    memory.blocked[key] = None  # so that events which free a node cause a wakeup during the scan
     standing = _standing(turn, group)
     standing.set_faults(memory.faulty(key, group, view, turn.now), memory.fleet)
-    for tasks, stay in by_stay(view, service, spec, _next(turn, group, len(group.tasks)), turn.claims):
-        demand = memory.demand(spec, view)
-        if stay is None:
-            pool = memory.shared_pool(demand.need)
-            turn.nodes_left -= pool.catch_up(view, turn.nodes_left)
-            if not pool.is_current:
-                return False
-        else:
-            # Not cached: filtering the few nodes of a volume is cheaper than following the changes of all nodes.
-            demand = evolve(demand, need=evolve(demand.need, stay=stay))
-            pool = Pool(Demand(demand.need), memory.fleet)
-            pool.catch_up(view, len(stay.nodes) + 1)
-        pour = Pour(pool, demand, standing)
-        placed = _put(turn, group, tasks[: turn.changes_left], pour)
+    ids = list(islice(scan.left, turn.changes_left))
+    waiting = _find_waiting(turn, group, [id for id in ids if id in group.tasks])
+    for id in {*ids} - {task.id for task in waiting}:
+        del scan.left[id]
+    for tasks, stay in by_stay(view, service, spec, waiting, turn.claims):
+        pour = _prepare_pour(turn, memory.demand(spec, view), stay, standing)
+        if pour is None:
+            return False
+        placed = _put(turn, group, tasks, pour)
         for task in tasks[:placed]:
             claim(view, turn.claims, service, spec, task, memory.in_flight[task.id])
-        if placed < len(tasks) and turn.changes_left > 0 and key not in turn.wake:
+        if placed < len(tasks) and key not in turn.wake:
             blocked = () if stay else report.blocked(pour)
-            error = why_not_there(view, stay, demand, memory.fleet, service) if stay else no_node_text(blocked)
-            for task in takewhile(lambda _: turn.changes_left > 0, tasks[placed:]):
+            error = why_not_there(view, stay, pour.demand, memory.fleet, service) if stay else no_node_text(blocked)
+            for task in tasks[placed:]:
                 turn.explain(task, error, Reason(ReasonCode.NO_NODE, error, blocked))
         pour.close()
-        if turn.changes_left <= 0 and group.tasks:
-            return False
+        for task in tasks:
+            del scan.left[task.id]
+        if turn.nodes_left <= 0:
+            break
+    if scan.left:
+        return False
+    _end_scan(turn, key, group, spec, is_outdated=scan.wakeups != memory.wakeups)
+    return True
+
+
+def _prepare_pour(turn: Turn, demand: Demand, stay: Stay | None, standing: GroupStanding) -> Pour | None:
+    """Return a pour over the nodes of `stay`, or over all nodes. None if filtering all nodes takes another plan."""
+    if stay is None:
+        pool = turn.memory.shared_pool(demand.need)
+        turn.nodes_left -= pool.catch_up(turn.view, max(1, turn.nodes_left))
+        return Pour(pool, demand, standing) if pool.is_current else None
+    # This pool is not cached. Each slot can have another one, and they would evict each other before they are used.
+    demand = evolve(demand, need=evolve(demand.need, stay=stay))
+    pool = Pool(Demand(demand.need), turn.memory.fleet)
+    turn.nodes_left -= pool.catch_up(turn.view, len(stay.nodes) + 1)
+    return Pour(pool, demand, standing)
+
+
+def _end_scan(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec, *, is_outdated: bool) -> None:
+    """Forget a group whose tasks are all placed, or keep it for a retry."""
+    memory, group.scan = turn.memory, None
     if not group.tasks:
         memory.forget(key)
-        return True
+        return
     if key not in turn.wake:
         group.explained_at = turn.now
     if companion_of(spec):  # nothing else tells when the other task gets its node
         turn.wake[key] = Instant(turn.now + EXPLAIN_AGAIN_S)
-    memory.blocked[key] = None
     memory.queue.pop(key, None)
-    return True
+    if is_outdated:
+        memory.queue[key] = None  # behind the other groups
 
 
 def _candidates(turn: Turn, key: str, group: PendingGroup, demand: Demand) -> tuple[Pool, GroupStanding] | None:
@@ -145,15 +167,15 @@ def _standing(turn: Turn, group: PendingGroup) -> GroupStanding:
 
 def _pour(turn: Turn, group: PendingGroup, pour: Pour) -> bool:
     """Place tasks. True when none is left or none fits, False when the plan's limits are reached."""
-    _put(turn, group, _next(turn, group, turn.changes_left), pour)
+    _put(turn, group, _find_waiting(turn, group, group.next(turn.changes_left)), pour)
     return not group.tasks or pour.is_full
 
 
-def _next(turn: Turn, group: PendingGroup, count_max: int) -> list[Task]:
-    """Return the group's next tasks that still wait, at most `count_max`."""
+def _find_waiting(turn: Turn, group: PendingGroup, ids: Sequence[TaskId]) -> list[Task]:
+    """Return those of the tasks that still wait, and drop the others from the group."""
     task_of = turn.view.task
     tasks: list[Task] = []
-    for id in group.next(count_max):
+    for id in ids:
         task = task_of(id)
         if task is None or task.status.state > PENDING or task.desired > COMPLETE:
             group.drop(id)

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain, islice
 
+from attrs import define
+
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Node, Task, revision_key
 from swarm.model.published import node_ports
@@ -35,10 +37,19 @@ _FAILED = int(TaskState.FAILED)
 _REJECTED = int(TaskState.REJECTED)
 
 
+@define
+class Scan:
+    """A pass over a group whose tasks each have their own nodes. It can take several plans."""
+
+    left: dict[TaskId, None]
+    wakeups: int
+    """`SchedulerMemory.wakeups` at its start. After another wakeup, a task that it has passed may fit after all."""
+
+
 class PendingGroup:
     """The pending tasks of one revision of a service, which are placed together."""
 
-    __slots__ = ("error", "explained_at", "first", "reason", "revision", "service_id", "tasks", "unexplained")
+    __slots__ = ("error", "explained_at", "first", "reason", "revision", "scan", "service_id", "tasks", "unexplained")
 
     def __init__(self, service_id: ServiceId, revision: RevisionNumber) -> None:
         self.service_id = service_id
@@ -55,9 +66,12 @@ class PendingGroup:
         self.unexplained: dict[TaskId, None] = {}
         """Tasks that do not have the present `error` yet; some of them may no longer wait."""
         self.explained_at = NEVER
+        self.scan: Scan | None = None
 
     def add(self, task: Task) -> None:
         self.tasks[task.id] = self.unexplained[task.id] = None
+        if self.scan is not None:
+            self.scan.left[task.id] = None
         if task.origin is Origin.UPDATE:
             self.first[task.id] = None
 
@@ -103,6 +117,8 @@ class SchedulerMemory:
         """The requirements seen so far, by shape; see `need`."""
         self._pools: dict[str | Need, Pool] = {}
         self._histories_read: set[ServiceId] = set()
+        self.wakeups = 0
+        """Number of plans that an event or a timer has caused."""
 
     # --- a new leader ----------------------------------------------------------------------------------------------
     def start(self, view: StoreView) -> None:

@@ -79,6 +79,7 @@ class Scheduler:
         """Place pending tasks, a limited number at a time."""
         memory.settle(view)
         memory.expire(now)
+        memory.wakeups += any(key != GO_ON for key in keys)
         for key in keys:
             if key in memory.groups:
                 memory.queue[key] = None
