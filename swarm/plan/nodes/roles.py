@@ -76,5 +76,7 @@ def _node_step(node: Node, member: KnownMember | None) -> RoleStep | None:
 
 def _set_role(node: Node, role: Role, manager: ManagerStatus | None) -> Update:
     # A leader's own agent registers without an address, so the advertised host must serve until the next registration.
-    status = node.status if manager is not None else evolve(node.status, address=address_of(node))
+    status = (
+        node.status if manager is not None else evolve(node.status, address=node.status.address or address_of(node))
+    )
     return Update(evolve(node, role=role, manager=manager, status=status))

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId, RaftId
-from swarm.model.objects import ManagerStatus, Node
+from swarm.model.objects import ManagerStatus, Node, NodeStatus
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Role
 from swarm.plan.networks.directory import address_of
@@ -52,6 +52,12 @@ def test_a_node_keeps_its_address_when_it_leaves_raft(desired: Role) -> None:
     """A leader's agent registers without one. Other nodes dropped their tunnels to it until it had registered again."""
     (step,) = role_steps([node(desired, Role.MANAGER, STATUS)], [])
     assert address_of(step.object) == "10.0.0.1"
+
+
+def test_a_demotion_leaves_the_observed_address_that_constraints_match() -> None:
+    before = evolve(node(Role.WORKER, Role.MANAGER, STATUS), status=NodeStatus(address="192.168.0.5"))
+    (step,) = role_steps([before], [])
+    assert step.object.status == before.status
 
 
 def test_a_member_without_a_node_is_evicted() -> None:
