@@ -2,7 +2,7 @@
 
 A local volume is on the disk of one node, so a task that started elsewhere would find it empty. Tasks therefore go to the
 volume's homes. Another node gets a separate, empty volume only while a service has more replicas than the volume has homes,
-and at least one of them is up.
+and at least one home is ready.
 
 Until the first task has started, the tasks that are assigned say where the volume will be. So two new services that share a
 volume meet on one node, whichever is placed first.
@@ -113,7 +113,7 @@ def _restrict_nodes(view: StoreView, service: Service, volume: LocalVolume, clai
     present = {id: name for id, name in places.items() if view.node(id) is not None}
     mode = service.spec.mode
     wanted = mode.replicas if isinstance(mode, Replicated) and not (volume.is_of_slot or volume.is_external) else 1
-    if not places or (present and len(present) < wanted and (stored is None or not _is_lost(view, stored))):
+    if not places or (present and len(present) < wanted and (stored is None or not _is_out_of_reach(view, stored))):
         return _avoid_lost_data(view, stored)
     moves = "" if stored is None or stored.move is None else _describe_move(view, stored.move)
     text = f"volume {volume.name}{moves} is on {listed(sorted((present or places).values()))}"
@@ -168,13 +168,13 @@ def find_usable_homes(view: StoreView, volume: Volume) -> tuple[Home, ...]:
 def may_grow(view: StoreView, volume: Volume) -> bool:
     """Return whether a task may begin a separate, empty volume of this name on another node."""
     present = sum(node_of(view, home) is not None for home in volume.homes)
-    return 0 < present < count_homes_wanted(view, volume.name) and not _is_lost(view, volume)
+    return 0 < present < count_homes_wanted(view, volume.name) and not _is_out_of_reach(view, volume)
 
 
-def _is_lost(view: StoreView, volume: Volume) -> bool:
-    """Return whether every node with the data is down or has left. A task elsewhere would replace the data, not add to it."""
+def _is_out_of_reach(view: StoreView, volume: Volume) -> bool:
+    """Return whether the volume has homes, and none is ready. A task elsewhere would replace the data, not add to it."""
     nodes = [node_of(view, home) for home in volume.homes]
-    return bool(nodes) and all(node is None or node.status.state is NodeState.DOWN for node in nodes)
+    return bool(nodes) and all(node is None or node.status.state is not NodeState.READY for node in nodes)
 
 
 def places_of(view: StoreView, volume: LocalVolume, claimed: Collection[NodeId] = ()) -> Places:
@@ -185,7 +185,9 @@ def places_of(view: StoreView, volume: LocalVolume, claimed: Collection[NodeId] 
         node = node_of(view, home)
         found[home.node_id if node is None else node.id] = home.hostname or home.node_id
     if stored is not None and _has_generation(stored) and (volume.is_external or not may_grow(view, stored)):
-        return found  # a task elsewhere is about to be stopped, or may never start and create the volume
+        # Without growth, a task elsewhere is about to be stopped. With it, an external mount must not wait there for an
+        # owner that may never start.
+        return found
     tasks = _find_owners(view, volume)
     users = [task for task in tasks if is_active(view, task)]
     if stored is None and not users:

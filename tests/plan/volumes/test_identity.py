@@ -354,9 +354,10 @@ def test_scaling_back_returns_to_the_original_data(trouble):
     assert world.where() == world.homes() == ["w1"]
 
 
-def test_service_does_not_grow_onto_empty_volumes_while_all_of_its_data_is_lost():
+@pytest.mark.parametrize("state", [NodeState.DOWN, NodeState.DISCONNECTED, NodeState.UNKNOWN])
+def test_service_does_not_grow_onto_empty_volumes_while_its_data_is_out_of_reach(state):
     world = started()
-    world.set_node("w1", state=NodeState.DOWN)
+    world.set_node("w1", state=state)
     world.scale(3, "db")
     world.pass_time(600)
     assert world.homes() == ["w1"] and not {"w2", "w3"} & set(world.where())
