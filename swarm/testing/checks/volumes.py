@@ -499,6 +499,8 @@ class VolumeRules:
             history.may_conflict |= history.restore.has_switched or not is_known
             for branch in history.branches:
                 branch.origin_index = min(branch.origin_index, index)
+                if not is_known:  # so the cluster cannot tell which one was the original
+                    branch.is_original = branch.is_secondary = False
         for node in self._store.nodes():
             if node.status.state is NodeState.DOWN:
                 self._absent_at[node.id] = now
@@ -531,5 +533,4 @@ class VolumeRules:
         scaled = {id for id, until in self._scaled_until.items() if until == inf}
         used = {writer.volume for writer in self.writers() if not self.history(writer.volume).services & scaled}
         served = {writer.volume for writer in self.writers() if not writer.branch.is_secondary}
-        histories = [self.history(name) for name in used - served]
-        return {history.name for history in histories if not history.permits and not history.may_conflict}
+        return {name for name in used - served if not self.history(name).permits}
