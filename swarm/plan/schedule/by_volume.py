@@ -12,7 +12,7 @@ from swarm.model.ids import NodeId
 from swarm.model.mounts import driver_volumes
 from swarm.model.objects import Service, Task
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import Origin, TaskState, UpdateOrder
+from swarm.model.states import Origin, TaskState, UpdateOrder, UpdateState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.drivers.place import claim_key, stay_with_drivers
@@ -61,18 +61,25 @@ def _both(one: Stay | None, other: Stay | None) -> Stay | None:
 def _in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
     """Usable nodes on which the task would write beside another one of its slot, such as one that returned with its node.
 
-    One that its node holds back may come earlier. A step of a start-first update is meant to, and so is its restart.
+    A task with the desired state READY may go there, since it starts later. A step of a start-first update is meant to run
+    beside the outdated task, and so is the step's restart.
     """
     orders = [config.order for config in (service.spec.update, service.spec.rollback) if config is not None]
-    is_start_first = UpdateOrder.START_FIRST in orders
-    if task.desired is TaskState.READY or (is_start_first and task.origin is Origin.UPDATE):
+    if task.desired is TaskState.READY or (task.origin is Origin.UPDATE and UpdateOrder.START_FIRST in orders):
         return frozenset()
     others: Iterable[Task] = view.slots_of_service(task.service_id).get(task.slot, ())
-    if is_start_first and task.origin is Origin.RESTART:
+    if task.origin is Origin.RESTART and _starts_first(service):
         others = [other for other in others if other.revision == task.revision or not other.is_live]
     nodes = {other.node_id for other in others if other.is_on_node}
     is_held = is_held_by_failed_move(view, service.spec, service.id, task.slot)
     return frozenset([id for id in nodes if (node := view.node(id)) is not None and (is_held or is_ready(node))])
+
+
+def _starts_first(service: Service) -> bool:
+    """Return whether the update or rollback in effect has the order start-first."""
+    is_rollback = service.update_status is not None and service.update_status.state is UpdateState.ROLLBACK_STARTED
+    config = service.spec.rollback if is_rollback else service.spec.update
+    return config is not None and config.order is UpdateOrder.START_FIRST
 
 
 def claim(view: StoreView, claims: Claims, service: Service, spec: ServiceSpec, task: Task, node_id: NodeId) -> None:

@@ -54,6 +54,8 @@ def repair(ctx: ServiceContext, slot: Slot) -> Repair:
     replaced = replace_ended(ctx, slot, over, good, work)
     if moving:
         replace_moving(ctx, slot, moving, good, replaced, work)
+    else:
+        good = _drop_needless_replacements(ctx, good, work)
     for kept in drop_surplus(ctx, good, work):
         if kept.desired is TaskState.READY:
             promote(ctx, slot, kept, work)
@@ -138,9 +140,6 @@ def drop_surplus(ctx: ServiceContext, good: list[Task], work: Repair) -> list[Ta
     fresh = [task for task in good if ctx.is_clean(task)]
     stale = [task for task in good if task not in fresh]
     best, old = best_of(fresh), best_of(stale)
-    if best is not None and old is not None and _is_needless_replacement(best, old):
-        stop_others(old, fresh, work)
-        best = None
     if best is not None and (best.status.state is TaskState.RUNNING or _goes_before(ctx, best)):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
         how = "runs in its slot" if best.status.state is TaskState.RUNNING else "takes its place"
@@ -160,13 +159,17 @@ def stop_others(kept: Task, tasks: Iterable[Task], work: Repair) -> None:
             work.stop(task, ReasonCode.SURPLUS, f"its slot has another task, {short(kept.id)}, which is kept")
 
 
-def _is_needless_replacement(task: Task, old: Task) -> bool:
-    """Return whether the task has no node yet, and was to replace one that can stay on its node after all.
+def _drop_needless_replacements(ctx: ServiceContext, good: list[Task], work: Repair) -> list[Task]:
+    """Stop replacements that have no node yet, if the slot has an outdated task on a usable node. Return the other tasks.
 
-    It may need the old task's port or volume, and would then wait forever. The update replaces the old task in its turn.
+    A replacement may need that task's port or volume, and would wait forever. The update replaces the task in its turn.
     """
-    replaces_old = task.reason is not None and task.reason.previous_task == old.id
-    return replaces_old and task.origin in (Origin.LOSS, Origin.DRAIN) and task.status.state <= TaskState.PENDING
+    old = best_of([task for task in good if task.is_on_node and not ctx.is_clean(task)]) if len(good) > 1 else None
+    if old is None:
+        return good
+    needless = [it for it in good if it.origin in (Origin.LOSS, Origin.DRAIN) and it.status.state <= TaskState.PENDING]
+    stop_others(old, needless, work)
+    return [task for task in good if task not in needless]
 
 
 def _goes_before(ctx: ServiceContext, step: Task) -> bool:

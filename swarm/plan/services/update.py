@@ -198,15 +198,19 @@ def _step_of(ctx: ServiceContext, slot: Slot) -> Task | None:
 def is_tried(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
     """Whether an update to the current revision has already replaced the slot's task.
 
-    Restarts prove it too: they stay in the history longer than the update's own task. A task that was told to stop
-    without having failed, for example because its node lacks its volume, does not count.
+    Restarts prove it too: they stay in the history longer than the update's own task.
     """
     return any(
         task.origin in (Origin.UPDATE, Origin.RESTART)
         and task.revision == ctx.service.revision
-        and (task.is_live or task.status.state in _FAILURES)
+        and not _is_withdrawn(task)
         for task in tasks
     )
+
+
+def _is_withdrawn(task: Task) -> bool:
+    """Return whether the task was told to stop for a reason other than its failure, such as a node without its volume."""
+    return not task.is_live and (task.status.state not in _FAILURES or task.has_reason(ReasonCode.CONSTRAINT))
 
 
 def _failures(ctx: ServiceContext, ended: list[Task], config: UpdateConfig) -> list[Task]:

@@ -7,9 +7,10 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model.changes import Create, Update
+from swarm.model.changes import Advance, Create, Update
 from swarm.model.ids import NodeId
-from swarm.model.objects import Node, NodeStatus
+from swarm.model.objects import Node, NodeStatus, Task
+from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import (
     ANYWHERE,
     EXTERNAL,
@@ -24,7 +25,9 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FailureAction, NodeState, Role, TaskState, UpdateOrder
 from swarm.model.versions import VOLUME_HOMES
+from swarm.plan.schedule import by_volume
 from swarm.plan.schedule.explain import explain
+from swarm.plan.schedule.planner import Scheduler
 from tests.plan.volumes.world import World, database, machine
 from tests.plan.world import nothing_to_do
 
@@ -307,3 +310,54 @@ def test_a_failed_start_first_step_is_restarted_beside_the_old_task() -> None:
     world.report(step.id, TaskState.FAILED, exit_code=1)
     world.pass_time(60)
     assert world.programs("db") == ["2"]
+
+
+def start_first(image: str, **settings) -> ServiceSpec:
+    return evolve(database(image=image), update=UpdateConfig(order=UpdateOrder.START_FIRST, **settings))
+
+
+def begin_start_first_update(**settings) -> tuple[World, Task]:
+    """Return a world with one node, in which a step is assigned beside the old task."""
+    world = World("w1")
+    world.checks.clear()  # start-first lets two tasks write
+    world.create(start_first("1", **settings))
+    world.run()
+    world.declare(start_first("2", **settings))
+    world.settle()
+    (step,) = [task for task in world.live("db") if world.program(task) == "2"]
+    return world, step
+
+
+def test_a_start_first_update_continues_after_an_outage_during_its_step() -> None:
+    world, _ = begin_start_first_update()
+    world.set_node("w1", state=NodeState.DOWN)
+    world.pass_time(600)
+    world.set_node("w1", state=NodeState.READY)
+    world.pass_time(60)
+    assert world.programs("db") == ["2"]
+
+
+def test_a_misplaced_step_that_fails_while_it_stops_is_repeated() -> None:
+    world, step = begin_start_first_update(delay_s=10)
+    world.commit(Advance(step.id, TaskState.SHUTDOWN, reason=Reason(ReasonCode.CONSTRAINT, "its data is elsewhere")))
+    world.settle()
+    world.report(step.id, TaskState.FAILED, exit_code=1)
+    world.pass_time(60)
+    assert world.programs("db") == ["2"]
+
+
+def test_a_plan_examines_a_limited_number_of_blocked_slots(monkeypatch) -> None:
+    monkeypatch.setattr("swarm.plan.schedule.turn.PLACEMENTS_A_PLAN", 5)
+    world, examined = World("w1"), []
+    world.set_node("w1", availability=PAUSE)
+    world.create(database(source="data-{{.Task.Slot}}", mode=Replicated(20)))
+    world.pass_time(10)
+    plan, stay_of = Scheduler.plan, by_volume.stay_of
+    monkeypatch.setattr(Scheduler, "plan", lambda *arguments: examined.append([]) or plan(*arguments))
+    monkeypatch.setattr(
+        by_volume, "stay_of", lambda *arguments: examined[-1].append(arguments[3]) or stay_of(*arguments)
+    )
+    world.label_node("w1", zone="a")
+    world.settle()
+    assert max(map(len, examined)) == 5
+    assert sorted(slot for slots in examined for slot in slots) == list(range(1, 21))
