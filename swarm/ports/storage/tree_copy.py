@@ -160,13 +160,16 @@ class _Pass:
         self._is_folder[found.name] = stat.S_ISDIR(info.st_mode)
 
     def _file(self, name: str, inode: int, opened: IO[bytes], about: dict[str, Any]) -> Iterator[bytes]:
-        stamp, before = take_stamp(opened, about, is_synced=not self._is_awaited), self._known.get(name)
+        stamp, before = take_stamp(opened, about, is_synced=False), self._known.get(name)
         if before is None and self._has_left(former := self._names.get(inode, "")):
             before, about["was"] = self._known.pop(former), _encoded(former)
         elif before is not None and stamp and before.stamp == stamp:
+            # That stamp was taken after an fsync, so even a write through a memory map would have changed it.
             self.files[name] = before
             self.out += _line(about | {"same": True})
             return
+        if not self._is_awaited:
+            stamp = take_stamp(opened, about, is_synced=True)
         digests = b"" if before is None else before.digests
         may_wait = self._is_moment and len(self._clones) < CLONES_MAX and about["size"] >= PART_BYTES
         if may_wait and (clone := tree_files.clone(opened, self._sender.root)) is not None:

@@ -98,6 +98,19 @@ def test_a_write_through_a_memory_map_is_noticed(pair: tuple[Sender, Receiver]) 
         assert (pair[1].root / "map").read_bytes()[:2] == b"\1\2"
 
 
+def test_a_pass_flushes_only_changed_files_of_the_source(pair: tuple[Sender, Receiver], monkeypatch) -> None:
+    """With 100,000 files, each pass took over a minute."""
+    monkeypatch.setattr(tree_copy, "YOUNG_NS", -(10**9))
+    for name in ("changed", "unchanged"):
+        (pair[0].root / name).write_text("first")
+    copy(*pair)
+    (pair[0].root / "changed").write_text("second")
+    flushed = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.append(os.fstat(descriptor).st_ino))
+    list(pair[0].parts(pair[1].number))
+    assert flushed == [(pair[0].root / "changed").stat().st_ino]
+
+
 def test_a_broken_pass_is_begun_again_from_nothing(pair: tuple[Sender, Receiver]) -> None:
     sender, receiver = pair
     (sender.root / "file").write_bytes(os.urandom(100 * BLOCK_BYTES))
