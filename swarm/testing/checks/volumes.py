@@ -213,6 +213,9 @@ class VolumeRules:
             theirs = other.task.workload
             # A task that started before the flag was set has no lease, so it keeps running on a lost node.
             is_exclusive = work.spec.at_most_one and (theirs.spec.at_most_one or other.disk is disk)
+            # A restored backup does not know later tasks, and only the node that runs one can wait for it to stop.
+            if history.restore is not None and other.disk is not disk and self._store.task(theirs.task_id) is None:
+                continue
             if is_exclusive and (theirs.service_id, theirs.slot) == (work.service_id, work.slot):
                 self._checkers.fail(f"{work.name} and {theirs.name} both write to volume {name} despite --at-most-one")
         placed_at = self._placed_at.get(work.task_id, -inf)
@@ -392,6 +395,8 @@ class VolumeRules:
             for history, permit in permits:
                 permit.settled_at = trio.current_time() + delay_s + DECISION_S
                 history.switched_index = self._store.version
+                for branch in history.branches:
+                    branch.is_secondary &= not (branch.writes and permit.allows(branch.writes))
 
     def _permit_failover(self, loss: Loss, history: History, disk: VolumeDisk, max_age_s: float = inf) -> None:
         """Permit a volume whose disk is given up to continue on a snapshot of it."""

@@ -499,6 +499,9 @@ class Volumes(Feature):
             return False
         if any(one is not None and one.homes and one.nodes != [source.id] for one in group):
             return False
+        disk = self.volumes.disk_of(source.id)
+        if any(one.homes[0].promotion and not disk.has_volume(one.name) for one in group if disk and one and one.homes):
+            return False  # an operator has chosen the node, and there is nothing to move yet
         specs = [service.spec for one in group if one is not None for service in self.services_with(one.name)]
         return bool(specs) and any(all(self._suits(node, spec) for spec in specs) for node in self.store.nodes())
 
