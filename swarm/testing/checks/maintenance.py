@@ -107,6 +107,8 @@ class MaintenanceRules:
                 continue
             group = [store.volumes.named(name) for name in self._volumes.used_together(volume.name)]
             is_replicated = all(one is not None and one.nodes == [node_id] and one.copies.kept for one in group)
+            if any(one is not None and one.copies.rule.max_age_s is not None for one in group):
+                continue  # the limit applies to all of them, and may rule out the failover
             has_holder = any(store.node(copy.node_id) is not None for copy in volume.copies.kept)
             since = max(self._replicated_since.get(volume.name, inf), self._running_since.get(work.task_id, inf))
             task = store.task(work.task_id)

@@ -139,10 +139,10 @@ PLANTS: dict[Callable[[], list[Patch]], str] = {
     at_most_one_misses_running_tasks: "156",
     replaced_data_is_deleted: "5",
     drill_misses_a_failover: "19",
-    rollback_removes_at_most_one: "1",
-    replica_outlives_its_rule: "1",
-    stop_leaves_a_container_paused: "1",
-    long_pause_is_retried: "1",
-    early_target_reports_an_error: "1",
+    rollback_removes_at_most_one: "38",
+    replica_outlives_its_rule: "4",
+    stop_leaves_a_container_paused: "9",
+    long_pause_is_retried: "4",
+    early_target_reports_an_error: "2",
 }
 """Each with a seed that has found it."""
