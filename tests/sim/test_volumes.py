@@ -8,10 +8,12 @@ import trio
 from swarm.model.specs import ContainerSpec, Mount, RestartPolicy, ServiceSpec, TaskSpec
 from swarm.model.states import Availability
 from swarm.ports.entropy import SeededEntropy
+from swarm.runtime.errors import SwarmError
 from swarm.testing.sim.images import EngineHooks, sharing_images
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World, run_world
-from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.control import CreateService, RemoveService
+from swarm.wire.messages.volumes import PruneDirectories
 from tests.sim.plots import change_node
 from tests.sim.runner import VOLUMES, Setting
 
@@ -55,3 +57,20 @@ def test_drain_moves_the_data_while_the_leader_restarts() -> None:
             await change_node(world, source, availability=Availability.ACTIVE)
 
     assert run_world("drained", story).violations == []
+
+
+def test_prune_keeps_the_last_copy_when_the_primary_was_deleted_since_its_last_report() -> None:
+    async def story(world: World) -> None:
+        volumes = await start_database(world)
+        await change_node(world, find_writer(volumes), availability=Availability.DRAIN)
+        await trio.sleep(40)
+        (writer,) = volumes.rules.writers()
+        service = world.checkers.store.service_named("db")
+        await world.ask("m1", RemoveService(service.id))
+        await trio.sleep(20)
+        assert await world.ask("m1", PruneDirectories("data", is_dry_run=True))
+        assert volumes.remove_volume(writer.disk, "data")
+        with pytest.raises(SwarmError, match="no longer has the primary"):
+            await world.ask("m1", PruneDirectories("data"))
+
+    assert run_world("pruned", story).violations == []

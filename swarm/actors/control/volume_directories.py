@@ -5,7 +5,7 @@ These commands are the only way to accept older or empty data. None of them dele
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from attrs import evolve
 
@@ -196,8 +196,9 @@ def _name_home(view: StoreView, volume: Volume, node: Node, replaced: Sequence[H
 def _has_only_old_data(view: StoreView, volume: Volume, node: Node) -> bool:
     """Return whether a task on this node would start on stale data, or empty beside data that the operator probably means."""
     mounted = find_directory(volume, node.id)
-    if mounted is not None and (generation := mounted.marker.generation) is not None:
-        return not is_primary_of(mounted, generation) or is_replaced(volume, generation)
+    generation = None if mounted is None else mounted.marker.generation
+    if generation is not None and (not is_primary_of(mounted, generation) or is_replaced(volume, generation)):
+        return True
     if mounted is not None and not mounted.is_empty:
         return mounted.marker.role is DirectoryRole.SUPERSEDED
     if has_reported(node):
@@ -225,3 +226,15 @@ def prune_directories(
     earlier = [one for one in volume.deletions if (one.node_id, one.location) not in added]
     after = volume if request.is_dry_run else evolve(volume, deletions=(*earlier, *added.values()))
     return tuple([describe_directory(view, after, one) for one in chosen]), store_volume(volume, after)
+
+
+def check_primaries(view: StoreView, volume: Volume, scanned: Mapping[NodeId, Iterable[Directory]]) -> None:
+    """Raise PRECONDITION unless the nodes' fresh scans show every primary that has a generation."""
+    for home in volume.homes:
+        mounted = [one for one in scanned.get(home.node_id, ()) if one.is_mounted_path]
+        if home.generation is not None and not any(is_primary_of(one, home.generation) for one in mounted):
+            why = "no longer has the primary" if home.node_id in scanned else "does not confirm that it has the primary"
+            text = f"nothing of volume {volume.name} can be deleted now: node {node_name(view, home.node_id)} {why}"
+            raise SwarmError(
+                ErrorCode.PRECONDITION, text, {"hint": f"swarm volume inspect {volume.name} shows what is left"}
+            )

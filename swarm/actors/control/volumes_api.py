@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 import trio
@@ -26,7 +26,7 @@ from swarm.wire.messages.driver_volumes import CreateDriverVolume, UpdateDriverV
 from swarm.wire.messages.volume_moves import MeasureDirectories, RelayMeasurement
 
 MEASURE_S = 5.0
-"""How long `volume inspect` waits for nodes to measure their directories. After that it shows their last report."""
+"""How long to wait for nodes to scan their directories. After that, `volume inspect` shows their last report."""
 
 
 class VolumesApi(OperatorsActor):
@@ -77,10 +77,17 @@ class VolumesApi(OperatorsActor):
 
     @on(api.PruneDirectories)
     def prune_directories(self, request: api.PruneDirectories, turn: Turn[tuple[api.DirectoryView, ...]]) -> None:
-        def decide(view: StoreView) -> tuple[tuple[api.DirectoryView, ...], Group]:
-            return volume_directories.prune_directories(view, volume_requests.find_volume(view, request.name), request)
+        async def decide(view: StoreView) -> tuple[Group, tuple[api.DirectoryView, ...]]:
+            volume = volume_requests.find_volume(view, request.name)
+            doomed, group = volume_directories.prune_directories(view, volume, request)
+            if group:
+                # The last report may be ten seconds old, and the primary may have been deleted since.
+                marked = [home.node_id for home in volume.homes if home.generation is not None]
+                scanned = await self._scan(marked, request.name, wants_sizes=False)
+                volume_directories.check_primaries(view, volume, scanned)
+            return group, doomed
 
-        self._write_and_return(turn, decide)
+        self.answer_in_job(turn, self._commit_newest, decide, self._author(turn))
 
     @on(api.ListVolumeDirectories)
     def list_directories(self, request: api.ListVolumeDirectories, turn: Turn[tuple[api.DirectoryView, ...]]) -> None:
@@ -88,37 +95,44 @@ class VolumesApi(OperatorsActor):
 
     async def _list_directories(self, name: str) -> tuple[api.DirectoryView, ...]:
         volume = volume_requests.find_volume(await self._barrier(), name)
-        measured: dict[NodeId, tuple[Directory, ...]] = {}
-        with trio.move_on_after(MEASURE_S):
-            async with trio.open_nursery() as nursery:
-                for id in sorted({one.node_id for one in volume.directories}):
-                    node = self._local().node(id)
-                    if node is not None and node.status.state is NodeState.READY:
-                        nursery.start_soon(self._measure, id, name, measured)
+        measured = await self._scan({one.node_id for one in volume.directories}, name, wants_sizes=True)
         for id, directories in measured.items():
             volume = replace_directories(volume, id, directories)
         # The view may have moved on. It only supplies the names of nodes.
         return volume_directories.describe_directories(self._local(), volume)
 
-    async def _measure(self, id: NodeId, name: str, measured: dict[NodeId, tuple[Directory, ...]]) -> None:
-        """Add a node's answer to `measured`. A worker has a link to only one manager, which need not be the leader."""
+    async def _scan(
+        self, nodes: Iterable[NodeId], name: str, *, wants_sizes: bool
+    ) -> dict[NodeId, tuple[Directory, ...]]:
+        """Return the current directories of a volume on those of the nodes that answer in time."""
+        found: dict[NodeId, tuple[Directory, ...]] = {}
+        with trio.move_on_after(MEASURE_S):
+            async with trio.open_nursery() as nursery:
+                for id in sorted(nodes):
+                    node = self._local().node(id)
+                    if node is not None and node.status.state is NodeState.READY:
+                        nursery.start_soon(self._scan_node, RelayMeasurement(id, name, wants_sizes), found)
+        return found
+
+    async def _scan_node(self, request: RelayMeasurement, found: dict[NodeId, tuple[Directory, ...]]) -> None:
+        """Add a node's answer to `found`. A worker has a link to only one manager, which need not be the leader."""
         with suppress(SwarmError):
-            measured[id] = await self._ask_node(id, name)
+            found[request.node_id] = await self._ask_node(request)
             return
         for manager in self._manager.managers("control"):
             with suppress(SwarmError):
-                measured[id] = await manager.ask(RelayMeasurement(id, name), timeout_s=MEASURE_S)
+                found[request.node_id] = await manager.ask(request, timeout_s=MEASURE_S)
                 return
 
     @on(RelayMeasurement)
     def relay_measurement(self, request: RelayMeasurement, turn: Turn[tuple[Directory, ...]]) -> None:
-        self.answer_in_job(turn, self._ask_node, request.node_id, request.volume)
+        self.answer_in_job(turn, self._ask_node, request)
 
-    async def _ask_node(self, id: NodeId, name: str) -> tuple[Directory, ...]:
-        carrier = self._manager.node.actor_of(id, "carrier")
+    async def _ask_node(self, request: RelayMeasurement) -> tuple[Directory, ...]:
+        carrier = self._manager.node.actor_of(request.node_id, "carrier")
         if carrier is None:
             raise SwarmError(ErrorCode.NOT_FOUND, "the node has no link to this manager")
-        return await carrier.ask(MeasureDirectories(name), timeout_s=MEASURE_S)
+        return await carrier.ask(MeasureDirectories(request.volume, request.wants_sizes), timeout_s=MEASURE_S)
 
     def _write_local(self, turn: Turn[api.VolumeView], name: str, decide: Callable[[StoreView], Group]) -> None:
         self._write_then_read(turn, decide, lambda after: volume_requests.local_view(after, name))

@@ -50,7 +50,7 @@ class Carrier(Actor):
     @on(MeasureDirectories)
     def measure(self, request: MeasureDirectories, turn: Turn[tuple[Directory, ...]]) -> None:
         """Answer with the directories of a volume, each with its size and last write."""
-        self.answer_in_job(turn, self._volumes.measure, request.volume)
+        self.answer_in_job(turn, self._volumes.measure, request)
 
     @on(OfferImage)
     def offer(self, request: OfferImage, turn: StreamTurn[OfferProgress]) -> None:

@@ -118,9 +118,9 @@ class NodeDirectories:
             await self._managers.ask_leader(LEADER_ACTOR, ReportDirectories(directories), timeout_s=ASK_S)
             self._reported_to, self._sent, self._sent_at = leader_number, directories, trio.current_time()
 
-    async def measure(self, volume: str) -> tuple[Directory, ...]:
-        """Return the directories of a volume, each measured now. Raises `SwarmError`."""
-        return await self._run(partial(procedures.scan, volumes=[volume], measured=[volume]))
+    async def measure(self, volume: str, *, wants_sizes: bool = True) -> tuple[Directory, ...]:
+        """Return the directories of a volume, as they are now. Raises `SwarmError`."""
+        return await self._run(partial(procedures.scan, volumes=[volume], measured=[volume] if wants_sizes else []))
 
     async def apply(self, task: SupersedeTask | PromoteTask | DeleteTask) -> None:
         """Carry out an order that changes markers. Raises `SwarmError`."""

@@ -23,6 +23,7 @@ from swarm.wire.messages.volume_moves import (
     CopyTask,
     DeleteTask,
     FollowVolumeTasks,
+    MeasureDirectories,
     PromoteTask,
     ReportCopyKept,
     ReportCopyUsed,
@@ -88,11 +89,11 @@ class NodeVolumes:
                 nursery.start_soon(self._directories.watch)
             await self._managers.follow_leader(LEADER_ACTOR, FollowVolumeTasks(), take, window=WINDOW, left=left)
 
-    async def measure(self, volume: str) -> tuple[Directory, ...]:
-        """Return the directories of a volume, each measured now. Raises `SwarmError`."""
+    async def measure(self, request: MeasureDirectories) -> tuple[Directory, ...]:
+        """Return the directories of a volume, as they are now. Raises `SwarmError`."""
         if self._directories is None:
             raise SwarmError(ErrorCode.PRECONDITION, "this node cannot scan its volumes")
-        return await self._directories.measure(volume)
+        return await self._directories.measure(request.volume, wants_sizes=request.wants_sizes)
 
     def _begin(self, wanted: VolumeTasks, nursery: trio.Nursery) -> None:
         tasks: list[TransferTask | MarkerTask] = [*wanted.tasks, *wanted.copies, *wanted.uses, *wanted.asides]

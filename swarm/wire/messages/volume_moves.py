@@ -228,6 +228,8 @@ class MeasureDirectories(Request[tuple[Directory, ...]]):
     """Ask a node for its directories of one volume, each with its size and last write."""
 
     volume: str
+    wants_sizes: bool = True
+    """False leaves out the sizes and last writes, which can take minutes to find."""
 
 
 @wire_message("volumes.relay_measure", to="control", at=At.MANAGER, roles=MANAGERS)
@@ -237,3 +239,4 @@ class RelayMeasurement(Request[tuple[Directory, ...]]):
 
     node_id: NodeId
     volume: str
+    wants_sizes: bool = True

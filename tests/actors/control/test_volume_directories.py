@@ -65,6 +65,15 @@ def test_home_is_refused_for_a_node_whose_data_was_set_aside():
     assert "swarm volume promote" in refused.value.details["hint"]
 
 
+def test_home_is_refused_for_an_empty_primary_beside_data_that_was_set_aside():
+    world = failed_over()
+    world.scale(0, "db")
+    world.put("w1", Marker(PRIMARY, start_generation("of-an-extra-replica")), is_empty=True)
+    world.pass_time(30)
+    with pytest.raises(SwarmError, match="w1 has only a replica or superseded data"):
+        set_homes(world.store, "data", ["w1"], world.now, world.ids)
+
+
 def test_home_accepts_a_dump_that_was_restored_beside_a_replica():
     world = started(nodes="w1 w2")
     world.replicate()
