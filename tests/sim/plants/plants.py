@@ -11,6 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import count, islice
 from typing import Any
 
 import trio
@@ -43,6 +44,7 @@ from tests.sim.plants import (
 )
 from tests.sim.plants import volumes as volume_plants
 from tests.sim.runner import VOLUMES, Setting
+from tests.sim.storm.volume_storm import draw_theme
 
 Patch = tuple[Any, Any, Any]
 SEEDS_MAX = 200
@@ -137,7 +139,7 @@ def seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tuple[in
     """
     story = STORIES.get(name)
     if name in VOLUME_SEEDS:
-        setting, seeds = evolve(VOLUME_SETTING, log=setting.log), [*dict.fromkeys((VOLUME_SEEDS[name], *seeds))]
+        setting, seeds = evolve(VOLUME_SETTING, log=setting.log), _list_similar_seeds(VOLUME_SEEDS[name], len(seeds))
     for number, seed in enumerate(seeds, 1):
         with planted(name):
             outcome = setting.run(seed, story)
@@ -149,6 +151,12 @@ def seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tuple[in
             return 0, f"seed {seed} fails without it, too: {others[0]}"
         return number, f"seed {seed} {outcome.violations[0]}"
     return 0, ""
+
+
+def _list_similar_seeds(recorded: str, size: int) -> list[str]:
+    """Return the recorded seed, then others with its theme. Most other themes lack the actions that a rare bug needs."""
+    others = (seed for seed in map(str, count(1)) if seed != recorded and draw_theme(seed) == draw_theme(recorded))
+    return [recorded, *islice(others, size - 1)]
 
 
 def find_all(names: Sequence[str], setting: Setting, seeds: Sequence[str], jobs: int) -> int:
