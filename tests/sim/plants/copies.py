@@ -130,9 +130,9 @@ def early_target_reports_an_error() -> list[Patch]:
 
 
 PLANTS: dict[Callable[[], list[Patch]], str] = {
-    replica_is_not_flushed: "4",
-    deleted_replica_still_counts: "162",
-    failover_has_no_age_limit: "307",
+    replica_is_not_flushed: "5",
+    deleted_replica_still_counts: "536",
+    failover_has_no_age_limit: "448",
     silence_counts_as_off: "49",
     copy_starts_before_the_lease_ends: "110",
     only_the_guard_kills: "163",
