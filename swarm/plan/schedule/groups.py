@@ -67,9 +67,10 @@ def _place_at_homes(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec
     """
     view, memory, service = turn.view, turn.memory, turn.view.service(group.service_id)
     assert service is not None, "the caller has looked"
-    if group.explained_at + EXPLAIN_AGAIN_S > turn.now:
-        turn.wake[key] = Instant(group.explained_at + EXPLAIN_AGAIN_S)
-    scan = group.scan = group.scan or Scan(dict.fromkeys(group.next(len(group.tasks))), memory.wakeups)
+    if group.scan is None:
+        may_explain = group.explained_at + EXPLAIN_AGAIN_S <= turn.now
+        group.scan = Scan(dict.fromkeys(group.next(len(group.tasks))), memory.wakeups, may_explain)
+    scan = group.scan
     memory.blocked[key] = None  # so that events which free a node cause a wakeup during the scan
     standing = _standing(turn, group)
     standing.set_faults(memory.faulty(key, group, view, turn.now), memory.fleet)
@@ -84,7 +85,7 @@ def _place_at_homes(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec
         placed = _put(turn, group, tasks, pour)
         for task in tasks[:placed]:
             claim(view, turn.claims, service, spec, task, memory.in_flight[task.id])
-        if placed < len(tasks) and key not in turn.wake:
+        if placed < len(tasks) and scan.may_explain:
             blocked = () if stay else report.blocked(pour)
             error = why_not_there(view, stay, pour.demand, memory.fleet, service) if stay else no_node_text(blocked)
             for task in tasks[placed:]:
@@ -96,7 +97,7 @@ def _place_at_homes(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec
             break
     if scan.left:
         return False
-    _end_scan(turn, key, group, spec, is_outdated=scan.wakeups != memory.wakeups)
+    _end_scan(turn, key, group, spec, scan)
     return True
 
 
@@ -113,19 +114,22 @@ def _prepare_pour(turn: Turn, demand: Demand, stay: Stay | None, standing: Group
     return Pour(pool, demand, standing)
 
 
-def _end_scan(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec, *, is_outdated: bool) -> None:
+def _end_scan(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec, scan: Scan) -> None:
     """Forget a group whose tasks are all placed, or keep it for a retry."""
     memory, group.scan = turn.memory, None
     if not group.tasks:
         memory.forget(key)
         return
-    if key not in turn.wake:
+    if scan.may_explain:
         group.explained_at = turn.now
-    if companion_of(spec):  # nothing else tells when the other task gets its node
-        turn.wake[key] = Instant(turn.now + EXPLAIN_AGAIN_S)
     memory.queue.pop(key, None)
-    if is_outdated:
+    # No timer runs during a scan: it would count as a wakeup, and a slow scan would then repeat forever.
+    if scan.wakeups != memory.wakeups:
         memory.queue[key] = None  # behind the other groups
+    elif companion_of(spec):  # nothing else tells when the other task gets its node
+        turn.wake[key] = Instant(turn.now + EXPLAIN_AGAIN_S)
+    elif not scan.may_explain:
+        turn.wake[key] = Instant(group.explained_at + EXPLAIN_AGAIN_S)
 
 
 def _candidates(turn: Turn, key: str, group: PendingGroup, demand: Demand) -> tuple[Pool, GroupStanding] | None:

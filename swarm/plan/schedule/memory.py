@@ -44,6 +44,8 @@ class Scan:
     left: dict[TaskId, None]
     wakeups: int
     """`SchedulerMemory.wakeups` at its start. After another wakeup, a task that it has passed may fit after all."""
+    may_explain: bool
+    """False if the group's tasks got their explanations too recently to get new ones."""
 
 
 class PendingGroup:
