@@ -24,6 +24,7 @@ from swarm.plan.volumes.placement import Stay, is_held_by_failed_move, stay_of, 
 
 Claims: TypeAlias = "dict[str, set[NodeId]]"
 """By volume, the nodes that its tasks get in this plan."""
+_ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED)
 
 
 def by_stay(
@@ -62,22 +63,28 @@ def _in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
     """Usable nodes on which the task would write beside another one of its slot, such as one that returned with its node.
 
     A task with the desired state READY may go there, since it starts later. A step of a start-first update is meant to run
-    beside the outdated task, and so is the step's restart.
+    beside the outdated task, and so is a task that replaces the step.
     """
     orders = [config.order for config in (service.spec.update, service.spec.rollback) if config is not None]
     if task.desired is TaskState.READY or (task.origin is Origin.UPDATE and UpdateOrder.START_FIRST in orders):
         return frozenset()
     others: Iterable[Task] = view.slots_of_service(task.service_id).get(task.slot, ())
-    if task.origin is Origin.RESTART and _starts_first(service):
-        others = [other for other in others if other.revision == task.revision or not other.is_live]
+    if task.origin in (Origin.RESTART, Origin.LOSS) and _starts_first(service):
+        others = [other for other in others if not other.is_live or _has_same_template(view, other, task)]
     nodes = {other.node_id for other in others if other.is_on_node}
     is_held = is_held_by_failed_move(view, service.spec, service.id, task.slot)
     return frozenset([id for id in nodes if (node := view.node(id)) is not None and (is_held or is_ready(node))])
 
 
+def _has_same_template(view: StoreView, one: Task, other: Task) -> bool:
+    """Return whether no update separates the tasks. Their revisions may still differ, since scaling makes a new one."""
+    first, second = view.spec_of(one), view.spec_of(other)
+    return first is None or second is None or first.task == second.task
+
+
 def _starts_first(service: Service) -> bool:
-    """Return whether the update or rollback in effect has the order start-first."""
-    is_rollback = service.update_status is not None and service.update_status.state is UpdateState.ROLLBACK_STARTED
+    """Return whether the update or rollback that came last has the order start-first."""
+    is_rollback = service.update_status is not None and service.update_status.state in _ROLLBACK_STATES
     config = service.spec.rollback if is_rollback else service.spec.update
     return config is not None and config.order is UpdateOrder.START_FIRST
 

@@ -25,6 +25,9 @@ from swarm.plan.services.restart import WITH_ITS_NODE, Verdict, delay_before_s, 
 from swarm.plan.services.slots import Slot
 from swarm.plan.services.successor import Repair, kept_restarts, new_task, promote, wake_at_loss
 
+FAILURES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
+"""Ends that count as failures of an update. Tasks that ended with their node do not."""
+
 
 def steady_task(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
     """The slot's only live task if it clearly needs no repair, else None.
@@ -55,7 +58,7 @@ def repair(ctx: ServiceContext, slot: Slot) -> Repair:
     if moving:
         replace_moving(ctx, slot, moving, good, replaced, work)
     else:
-        good = _drop_needless_replacements(ctx, good, work)
+        good = _drop_needless_replacements(ctx, slot, good, work)
     for kept in drop_surplus(ctx, good, work):
         if kept.desired is TaskState.READY:
             promote(ctx, slot, kept, work)
@@ -159,17 +162,36 @@ def stop_others(kept: Task, tasks: Iterable[Task], work: Repair) -> None:
             work.stop(task, ReasonCode.SURPLUS, f"its slot has another task, {short(kept.id)}, which is kept")
 
 
-def _drop_needless_replacements(ctx: ServiceContext, good: list[Task], work: Repair) -> list[Task]:
+def _drop_needless_replacements(ctx: ServiceContext, slot: Slot, good: list[Task], work: Repair) -> list[Task]:
     """Stop replacements that have no node yet, if the slot has an outdated task on a usable node. Return the other tasks.
 
-    A replacement may need that task's port or volume, and would wait forever. The update replaces the task in its turn.
+    A replacement may need that task's port or volume, and would wait forever. The update replaces the task in its turn,
+    unless it has tried the slot already.
     """
     old = best_of([task for task in good if task.is_on_node and not ctx.is_clean(task)]) if len(good) > 1 else None
-    if old is None:
+    if old is None or is_tried(ctx, slot.tasks):
         return good
     needless = [it for it in good if it.origin in (Origin.LOSS, Origin.DRAIN) and it.status.state <= TaskState.PENDING]
     stop_others(old, needless, work)
     return [task for task in good if task not in needless]
+
+
+def is_tried(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
+    """Whether an update to the current revision has already replaced the slot's task.
+
+    Restarts prove it too: they stay in the history longer than the update's own task.
+    """
+    return any(
+        task.origin in (Origin.UPDATE, Origin.RESTART)
+        and task.revision == ctx.service.revision
+        and not _is_withdrawn(task)
+        for task in tasks
+    )
+
+
+def _is_withdrawn(task: Task) -> bool:
+    """Return whether the task was told to stop for a reason other than its failure, such as a node without its volume."""
+    return not task.is_live and (task.status.state not in FAILURES or task.has_reason(ReasonCode.CONSTRAINT))
 
 
 def _goes_before(ctx: ServiceContext, step: Task) -> bool:

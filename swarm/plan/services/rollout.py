@@ -15,7 +15,7 @@ from swarm.model.changes import Change
 from swarm.model.objects import Task
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.keys import ALL, ITSELF, NEXT, SlotId
-from swarm.plan.services.repair import repair
+from swarm.plan.services.repair import is_tried, repair
 from swarm.plan.services.slots import Slot, serves
 from swarm.plan.services.successor import Repair
 from swarm.plan.services.update import (
@@ -25,7 +25,6 @@ from swarm.plan.services.update import (
     has_no_place,
     is_busy_step,
     is_dirty,
-    is_tried,
     need_of_slot,
     plan_update,
     ran_at,

@@ -26,14 +26,11 @@ from swarm.model.store.references import missing
 from swarm.plan.services.automatic_failover import describe_conflict, find_newly_unprotected_volume
 from swarm.plan.services.context import ServiceContext, because, short
 from swarm.plan.services.keys import SlotId
-from swarm.plan.services.repair import best_of, steady_task
+from swarm.plan.services.repair import FAILURES, best_of, is_tried, steady_task
 from swarm.plan.services.restart import end_text, ended_at
 from swarm.plan.services.revise import as_scaled_since, next_revision
 from swarm.plan.services.slots import Slot, finished_task, stop
 from swarm.plan.services.successor import new_task
-
-_FAILURES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
-"""Ends that count as failures of an update. Tasks that ended with their node do not."""
 
 
 @define(eq=False)
@@ -195,24 +192,6 @@ def _step_of(ctx: ServiceContext, slot: Slot) -> Task | None:
     return None
 
 
-def is_tried(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
-    """Whether an update to the current revision has already replaced the slot's task.
-
-    Restarts prove it too: they stay in the history longer than the update's own task.
-    """
-    return any(
-        task.origin in (Origin.UPDATE, Origin.RESTART)
-        and task.revision == ctx.service.revision
-        and not _is_withdrawn(task)
-        for task in tasks
-    )
-
-
-def _is_withdrawn(task: Task) -> bool:
-    """Return whether the task was told to stop for a reason other than its failure, such as a node without its volume."""
-    return not task.is_live and (task.status.state not in _FAILURES or task.has_reason(ReasonCode.CONSTRAINT))
-
-
 def _failures(ctx: ServiceContext, ended: list[Task], config: UpdateConfig) -> list[Task]:
     """Steps that ended before they had run for `monitor_s`. Each end is handled once, and so counted once."""
     if config.failure_action is FailureAction.CONTINUE:
@@ -222,7 +201,7 @@ def _failures(ctx: ServiceContext, ended: list[Task], config: UpdateConfig) -> l
         for task in ended
         if task.origin is Origin.UPDATE
         and ctx.is_clean(task)
-        and task.status.state in _FAILURES
+        and task.status.state in FAILURES
         and (not task.status.running_at or ended_at(task) - task.status.running_at <= config.monitor_s)
     ]
 

@@ -27,6 +27,7 @@ from swarm.model.states import Availability, FailureAction, NodeState, Role, Tas
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.schedule import by_volume
 from swarm.plan.schedule.explain import explain
+from swarm.plan.schedule.memory import RETRY
 from swarm.plan.schedule.planner import Scheduler
 from tests.plan.volumes.world import World, database, machine
 from tests.plan.world import nothing_to_do
@@ -361,3 +362,31 @@ def test_a_plan_examines_a_limited_number_of_blocked_slots(monkeypatch) -> None:
     world.settle()
     assert max(map(len, examined)) == 5
     assert sorted(slot for slots in examined for slot in slots) == list(range(1, 21))
+
+
+def test_a_failed_steps_restart_is_replaced_after_an_outage() -> None:
+    """The update does not try the slot again, so the replacement must stay."""
+    world, step = begin_start_first_update(failure_action=FailureAction.CONTINUE)
+    world.report(step.id, TaskState.FAILED, exit_code=1)
+    world.settle()
+    world.set_node("w1", state=NodeState.DOWN)
+    world.pass_time(600)
+    world.set_node("w1", state=NodeState.READY)
+    world.pass_time(60)
+    assert world.programs("db") == ["2"]
+
+
+def test_a_scan_that_takes_longer_than_its_own_timer_ends(monkeypatch) -> None:
+    world, scheduler = World("w1"), Scheduler()
+    world.set_node("w1", availability=PAUSE)
+    world.create(database(source="data-{{.Task.Slot}}", mode=Replicated(30)))
+    world.pass_time(10)
+    monkeypatch.setattr("swarm.plan.schedule.turn.PLACEMENTS_A_PLAN", 5)
+    (memory, keys), wakes = scheduler.start(world.store), {}
+    for number in range(60):
+        now = world.now + 0.3 * number
+        keys = [*keys, *([RETRY] if number == 2 else []), *(key for key in list(wakes) if wakes[key] <= now)]
+        if keys:
+            plan = scheduler.plan(world.store, keys, memory, now, world.ids)
+            keys, wakes = plan.again, {key: at for key, at in wakes.items() if key not in keys} | dict(plan.wake)
+    assert not keys and not wakes
