@@ -19,6 +19,7 @@ from swarm.model.specs import ContainerSpec
 from swarm.model.states import MountType, NodeState, TaskState
 from swarm.plan.services.moves import is_sent_away
 from swarm.plan.volumes.groups import group_of
+from swarm.plan.volumes.users import unfinished_tasks
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.checks.volumes import DECISION_S, VolumeRules
 from swarm.wire.messages.drills import StandStill
@@ -109,6 +110,8 @@ class MaintenanceRules:
             is_replicated = all(one is not None and one.nodes == [node_id] and one.copies.kept for one in group)
             if any(one is not None and one.copies.rule.max_age_s is not None for one in group):
                 continue  # the limit applies to all of them, and may rule out the failover
+            if any(it.job_iteration is not None for one in group if one for it in unfinished_tasks(store, one.name)):
+                continue  # a job has no lease, so the failover would wait for it
             has_holder = any(store.node(copy.node_id) is not None for copy in volume.copies.kept)
             since = max(self._replicated_since.get(volume.name, inf), self._running_since.get(work.task_id, inf))
             task = store.task(work.task_id)

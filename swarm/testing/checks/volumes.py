@@ -395,6 +395,8 @@ class VolumeRules:
             for history, permit in permits:
                 permit.settled_at = trio.current_time() + delay_s + DECISION_S
                 history.switched_index = self._store.version
+                # A choice that is made before all nodes have reported to a restored cluster may miss newer data.
+                history.may_conflict |= history.restore is not None
                 for branch in history.branches:
                     branch.is_secondary &= not (branch.writes and permit.allows(branch.writes))
 
