@@ -35,6 +35,8 @@ class StorageSystem:
         self.mounted: dict[str, set[str]] = defaultdict(set)
         """Directories by machine name."""
         self.directories: dict[str, set[Place]] = defaultdict(set)
+        self.reset_at = 0.0
+        """When an administrator reset the attachments. Calls to attach that were under way are aborted."""
         self.calls = 0
         self.is_calm = False
 
@@ -109,8 +111,9 @@ class Drivers:
         fate = 9 if self._storage.is_calm else entropy.integer(0, 9)
         if name == "CreateVolume" and not self._storage.attached:
             fate = 2  # the first answer is lost
+        began = trio.current_time()
         await trio.sleep(entropy.uniform(0, timeout_s if fate == 0 else 0.5))
-        if fate == 1:
+        if fate == 1 or (name == "ControllerPublishVolume" and began < self._storage.reset_at):
             raise CallError("RESOURCE_EXHAUSTED", "not now")
         found = self._storage.do(self._machine, name, values)
         await self._life.check()

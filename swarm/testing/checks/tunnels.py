@@ -26,6 +26,8 @@ class TunnelChecker:
         self._wire = wire
         self._keys: dict[tuple[str, str], frozenset[str]] = {}
         """By sender and address: the keys that frames were last encrypted from and to."""
+        self._receivers: dict[str, MemoryTunnels] = {}
+        """By address: the machine that last had its key."""
 
     def problem(self) -> str:
         """The first frame that is not accepted now, although its keys are in use. Empty if there is none."""
@@ -35,6 +37,11 @@ class TunnelChecker:
                 keys = self._keys.get((machine.host, address), frozenset())
                 if target:
                     keys = self._keys[machine.host, address] = frozenset((mine, target))
+                if target and (end := self._wire.end_of(target)) is not None:
+                    self._receivers[address] = end.machine
+                receiver = self._receivers.get(address)
+                if receiver is not None and not receiver.bridges.by_number:
+                    continue  # it has left its last network, so no task there can miss a frame
                 shaken_at = self._wire.shaken_at.get(keys)
                 if shaken_at is None or trio.current_time() - shaken_at > FRESH_S - MARGIN_S:
                     continue

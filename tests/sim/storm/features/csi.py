@@ -69,6 +69,7 @@ class Csi(Feature):
 
     def restored(self) -> None:
         """Put the storage system back to the attachments in the backup, as its administrator has to."""
+        self._storage.reset_at = trio.current_time()
         for id, machines in self._storage.attached.items():
             volumes = [self.store.volumes.of_drivers.named(name) for name in VOLUMES]
             claims = [claim for volume in volumes if volume and volume.handle == id for claim in volume.claims]
