@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from attrs import evolve
 
 from swarm.model.changes import Advance, Assign, Group
 from swarm.model.codec.construct import constructor_of
-from swarm.model.ids import Instant, NodeId, TaskId
+from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.reasons import Reason, ReasonCode
 from swarm.model.specs import GenericResource
@@ -41,6 +43,8 @@ class Turn:
         self.assigned = TaskStatus(TaskState.ASSIGNED, at=now, message=ASSIGNED_MESSAGE, applied_at=now)
         self.confirmed = TaskStatus(TaskState.ASSIGNED, at=now, message=CONFIRMED_MESSAGE, applied_at=now)
         self.claims: Claims = {}
+        self._confirmed_on: Counter[tuple[NodeId, ServiceId]] = Counter()
+        """Tasks that this plan has confirmed, which the view does not count yet."""
         self.on_its_node = Reason(ReasonCode.PLACED, "made for this node, which has what it asks for")
 
     @property
@@ -65,9 +69,11 @@ class Turn:
             memory.waiting.setdefault(task.node_id, {})[id] = None
             return
         demand = memory.demand(spec, self.view)
-        replicas = self.view.usage(task.node_id).active_by_service.get(task.service_id, 0)
+        place = task.node_id, task.service_id
+        replicas = self.view.usage(task.node_id).active_by_service.get(task.service_id, 0) + self._confirmed_on[place]
         failed = failure(demand, room, replicas)
         if failed is None:
+            self._confirmed_on[place] += 1
             self.assign(task, task.node_id, self.confirmed, room.claim(demand.need, demand.ports), self.on_its_node)
             return
         memory.waiting.setdefault(task.node_id, {})[id] = None
