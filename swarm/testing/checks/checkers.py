@@ -26,7 +26,7 @@ from swarm.model.events import Event
 from swarm.model.ids import TaskId, Version
 from swarm.model.objects import Cluster, Node, StoreObject, Task, Volume
 from swarm.model.specs import ClusterSettings, ReplicatedJob
-from swarm.model.states import NodeState, Role, TaskState, VolumeReport
+from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeReport
 from swarm.model.store.store import Store, kind_of
 from swarm.plan.nodes.liveness import GRACE_PERIODS, JITTER_SHARE_MAX
 from swarm.raft.messages import RaftSnapshot
@@ -64,6 +64,8 @@ class Checkers:
     """How often each noteworthy situation occurred."""
     latest_clock: Callable[[], float] = field(default=lambda: 0.0)
     """The wall clock that is furthest ahead."""
+    _once_paused: set[TaskId] = field(factory=set, init=False)
+    """Tasks of global services that were on a node while it was paused."""
     on_event: list[Callable[[Event], None]] = field(factory=list)
     on_message: list[Callable[[object], None]] = field(factory=list, kw_only=True)
     """Called with each message of a peer or an operator that has reached an actor."""
@@ -206,6 +208,8 @@ class Checkers:
             self.senders.see(event)
             for objection in self.files.see(self.store, event):
                 self.fail(objection)
+            if isinstance(one, Node) and one.spec.availability is Availability.PAUSE:
+                self._once_paused.update(task.id for task in self.store.tasks_of_node(one.id) if not task.slot)
             for listener in self.on_event:
                 listener(event)
         self._touched[index] = list(touched.values())
@@ -267,7 +271,7 @@ class Checkers:
             self.fail(objection)
         id = task.workload.task_id
         objection = self.files.objection(id, task.files) or wrong_places(self.store, machine, task)
-        if objection := objection or too_many_at_once(self.store, id):
+        if objection := objection or too_many_at_once(self.store, id, self._once_paused):
             self.fail(objection)
 
     def placed(self, node_id: str, task_id: TaskId, files: Mapping[str, bytes]) -> None:

@@ -8,6 +8,8 @@ took their place.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from swarm.model.ids import TaskId
 from swarm.model.specs import UpdateConfig
 from swarm.model.states import Availability, NodeState, Origin, TaskState, UpdateState
@@ -18,8 +20,8 @@ SEEN_S = 1.0
 committed first."""
 
 
-def too_many_at_once(store: Store, task_id: TaskId) -> str:
-    """Why a task should not start yet; empty if it may."""
+def too_many_at_once(store: Store, task_id: TaskId, once_paused: Collection[TaskId] = ()) -> str:
+    """Why a task should not start yet; empty if it may. An update does not wait for the steps in `once_paused`."""
     made = store.task(task_id)
     service = None if made is None else store.service(made.service_id)
     if made is None or service is None or made.origin is not Origin.UPDATE or made.revision != service.revision:
@@ -43,7 +45,7 @@ def too_many_at_once(store: Store, task_id: TaskId) -> str:
         and node.spec.availability is Availability.ACTIVE
         and node.status.since < newest - SEEN_S
     }
-    under_way = sum(task.node_id in ready for task in steps)
+    under_way = sum(task.node_id in ready and task.id not in once_paused for task in steps)
     if not 0 < config.parallelism < under_way:
         return ""
     return f"an update of {service.spec.name} replaces {under_way} tasks at a time, {config.parallelism} are allowed"
