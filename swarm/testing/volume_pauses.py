@@ -36,7 +36,7 @@ class _Machine:
 
 @define
 class _Ports:
-    """The `PausingEngine` and the `PauseRecord` of one process. They have no effect once it is killed."""
+    """A fake Docker Engine and pause record for one transfer process. Calls do nothing once that process is killed."""
 
     machine: _Machine
     entropy: Entropy

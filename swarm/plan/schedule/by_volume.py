@@ -77,13 +77,13 @@ def _in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
 
 
 def _has_same_template(view: StoreView, one: Task, other: Task) -> bool:
-    """Return whether no update separates the tasks. Their revisions may still differ, since scaling makes a new one."""
+    """Return whether both tasks have the same task spec. Their revisions may still differ, since scaling creates one."""
     first, second = view.spec_of(one), view.spec_of(other)
     return first is None or second is None or first.task == second.task
 
 
 def _starts_first(service: Service) -> bool:
-    """Return whether the update or rollback that came last has the order start-first."""
+    """Return whether the service's most recent update or rollback uses start-first order."""
     is_rollback = service.update_status is not None and service.update_status.state in _ROLLBACK_STATES
     config = service.spec.rollback if is_rollback else service.spec.update
     return config is not None and config.order is UpdateOrder.START_FIRST

@@ -102,7 +102,7 @@ def _place_at_homes(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec
 
 
 def _prepare_pour(turn: Turn, demand: Demand, stay: Stay | None, standing: GroupStanding) -> Pour | None:
-    """Return a pour over the nodes of `stay`, or over all nodes. None if filtering all nodes takes another plan."""
+    """Return a node chooser limited to the nodes of `stay`, if any. None if filtering needs another scheduler run."""
     if stay is None:
         pool = turn.memory.shared_pool(demand.need)
         turn.nodes_left -= pool.catch_up(turn.view, max(1, turn.nodes_left))
@@ -176,7 +176,7 @@ def _pour(turn: Turn, group: PendingGroup, pour: Pour) -> bool:
 
 
 def _find_waiting(turn: Turn, group: PendingGroup, ids: Sequence[TaskId]) -> list[Task]:
-    """Return those of the tasks that still wait, and drop the others from the group."""
+    """Return the tasks in `ids` that are still pending, and remove the others from the group."""
     task_of = turn.view.task
     tasks: list[Task] = []
     for id in ids:

@@ -39,13 +39,13 @@ _REJECTED = int(TaskState.REJECTED)
 
 @define
 class Scan:
-    """A pass over a group whose tasks each have their own nodes. It can take several plans."""
+    """Progress through a service's pending tasks when volumes tie each to certain nodes. It can span scheduler runs."""
 
     left: dict[TaskId, None]
     wakeups: int
-    """`SchedulerMemory.wakeups` at its start. After another wakeup, a task that it has passed may fit after all."""
+    """`SchedulerMemory.wakeups` when the scan began. If that has changed, tasks already examined may fit now."""
     may_explain: bool
-    """False if the group's tasks got their explanations too recently to get new ones."""
+    """False if the tasks' pending reasons were updated too recently to be updated again."""
 
 
 class PendingGroup:
@@ -120,7 +120,7 @@ class SchedulerMemory:
         self._pools: dict[str | Need, Pool] = {}
         self._histories_read: set[ServiceId] = set()
         self.wakeups = 0
-        """Number of plans that an event or a timer has caused."""
+        """Counts scheduler runs triggered by a store event or a timer, but not those that only continue earlier work."""
 
     # --- a new leader ----------------------------------------------------------------------------------------------
     def start(self, view: StoreView) -> None:
@@ -327,7 +327,7 @@ class SchedulerMemory:
         return Demand(self.need(spec, view), node_ports(spec), spec.task.placement.max_replicas)
 
     def need(self, spec: ServiceSpec, view: StoreView) -> Need:
-        """The `Need` that all specs of this shape share."""
+        """Return the spec's node requirements. Specs with equal requirements share one cached object."""
         shape = shape_of(spec, view.networks)
         need = self.needs.get(shape)
         if need is None:

@@ -44,7 +44,7 @@ class Turn:
         self.confirmed = TaskStatus(TaskState.ASSIGNED, at=now, message=CONFIRMED_MESSAGE, applied_at=now)
         self.claims: Claims = {}
         self._confirmed_on: Counter[tuple[NodeId, ServiceId]] = Counter()
-        """Tasks that this plan has confirmed, which the view does not count yet."""
+        """Tasks assigned in this scheduler run, by node and service. The store does not count them yet."""
         self.on_its_node = Reason(ReasonCode.PLACED, "made for this node, which has what it asks for")
 
     @property

@@ -172,7 +172,7 @@ def may_grow(view: StoreView, volume: Volume) -> bool:
 
 
 def _is_out_of_reach(view: StoreView, volume: Volume) -> bool:
-    """Return whether the volume has homes, and none is ready. A task elsewhere would replace the data, not add to it."""
+    """Return whether none of the nodes with the volume's data is ready. A task elsewhere would then start empty."""
     nodes = [node_of(view, home) for home in volume.homes]
     return bool(nodes) and all(node is None or node.status.state is not NodeState.READY for node in nodes)
 

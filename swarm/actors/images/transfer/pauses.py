@@ -69,17 +69,17 @@ class Pause:
 
 
 class ContainerPauses:
-    """The pauses of one process, one at a time."""
+    """Pauses and unpauses containers for the transfer process, one snapshot at a time."""
 
     def __init__(self, engine: PausingEngine, record: PauseRecord) -> None:
         self._engine = engine
         self._record = record
         self._lock = trio.Lock()
         self._unanswered: dict[str, float] = {}
-        """By container: until when a pause call that got no answer may still take effect."""
+        """Maps a container to the time until which a timed-out pause call may still take effect."""
 
     async def run(self) -> NoReturn:
-        """Unpause containers that a killed process has paused, or for which the engine did not answer."""
+        """Periodically unpause containers left paused by a killed transfer process or by a pause call that timed out."""
         while True:
             async with self.take_turn():
                 pass
@@ -129,7 +129,7 @@ class ContainerPauses:
             raise NoEngine(f"the engine did not pause container {container} in time")
 
     async def _unpause_recorded(self) -> list[str]:
-        """Unpause the containers in the record, and return those that were paused. Any that may still be stay in it."""
+        """Unpause the recorded containers and return those that were paused. Any that may still be paused stay recorded."""
         unpaused, remaining = list[str](), list[str]()
         for container in self._record.read():
             try:
