@@ -11,6 +11,7 @@ from enum import IntEnum
 from attrs import field, frozen
 
 from swarm.model.ids import Instant, is_id
+from swarm.model.quote import quoted
 
 NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
 """Part of a certificate's subject and of its host names."""
@@ -31,6 +32,15 @@ class Access(IntEnum):
 
 
 @frozen
+class Quota:
+    """The most that the services of a deployer's stacks may use together. None means no limit."""
+
+    nano_cpus: int | None = None
+    memory_bytes: int | None = None
+    tasks: int | None = None
+
+
+@frozen
 class Person:
     """Somebody who may use the cluster. The name never changes."""
 
@@ -47,12 +57,13 @@ class Person:
     token_until: Instant = Instant(0.0)
     created_at: Instant = Instant(0.0)
     created_by: str = ""
+    quota: Quota | None = None
 
 
 def name_problem(name: str) -> str:
     """Why somebody cannot have this name; empty if they can."""
     if not NAME.fullmatch(name):
-        return f"a name has up to 63 lower-case letters, digits, dots, dashes and underscores, unlike {name!r}"
+        return f"a name has up to 63 lower-case letters, digits, dots, dashes and underscores, unlike {quoted(name)}"
     return f"{name} looks like the id of a node" if is_id(name) else ""
 
 

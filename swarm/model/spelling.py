@@ -80,6 +80,7 @@ def canonical(spec: ServiceSpec) -> ServiceSpec:
         replace_after_s=None if spec.replace_after_s is None else _seconds(spec.replace_after_s),
         after=_set(map(_dependency, spec.after), lambda one: (one.service, one.condition)),
         schedule=_schedule(spec.schedule),
+        confinement=None,  # the leader sets it, so it is not part of what a user asks for
         autoscale=spec.autoscale
         and evolve(
             spec.autoscale,

@@ -94,7 +94,9 @@ STUCK_TASKS_STOP = 6
 """Nodes whose drain stops tasks that fit nowhere else."""
 VOLUME_GENERATIONS = 7
 """Markers in volume directories, their generations in the store, and an age limit for failovers."""
-VERSION = VOLUME_GENERATIONS
+ACCESS_CONTROL = 8
+"""The confinement of deployers' revisions, quotas and the audit log. An older node runs confined tasks unchecked."""
+VERSION = ACCESS_CONTROL
 """This version; every node reports its own. Everything that is not released yet shares the newest number."""
 
 _USUAL = Isolation()
@@ -213,6 +215,8 @@ def group_version(group: Group) -> int:
                 found = max(found, LIMITED_TOKENS if change.object.limited_tokens else FIRST_VERSION)
                 found = max(found, RETIRED_CERTIFICATES if change.object.certificates_since else FIRST_VERSION)
                 found = max(found, PEOPLE if change.object.people else FIRST_VERSION)
+                has_quotas = any(person.quota for person in change.object.people)
+                found = max(found, ACCESS_CONTROL if has_quotas else FIRST_VERSION)
             if isinstance(change.object, Node) and change.object.spec.refuses:
                 found = max(found, REFUSALS)
             if isinstance(change.object, Node) and change.object.spec.stops_stuck:
@@ -234,4 +238,5 @@ def group_version(group: Group) -> int:
                 found = max(found, DRIVER_VOLUMES)
             if isinstance(change.object, Revision):
                 found = max(found, _stored_version(change.object.spec))
+                found = max(found, ACCESS_CONTROL if change.object.spec.confinement else FIRST_VERSION)
     return found

@@ -238,7 +238,7 @@ def values(runtime: type) -> dict[str, list[Any]]:
 def test_every_field_of_a_spec_is_here() -> None:
     """A new field needs a row, and a thought on how clients spell it."""
     for cls, rows in (*RUNTIMES.items(), (TaskSpec, TASK), (ServiceSpec, SERVICE)):
-        assert {field.name for field in fields(cls)} - {"runtime", "task"} == rows.keys(), cls
+        assert {field.name for field in fields(cls)} - {"runtime", "task", "confinement"} == rows.keys(), cls
 
 
 @pytest.mark.parametrize("runtime", RUNTIMES)

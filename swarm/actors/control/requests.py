@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 import trio
 
 from swarm.actors.context import ManagerContext
+from swarm.actors.control.authorization import authorize_changes
 from swarm.actors.control.groups import check_versions, refused, signed
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
@@ -110,6 +111,8 @@ class OperatorsActor(Actor):
         for tries_left in reversed(range(WRITE_TRIES)):
             view = await self._barrier()
             group, decided = await decide(view)
+            if author is not None:
+                group = authorize_changes(view, group, author)
             check_versions(view, group)
             if author is not None:
                 group = signed(view, group, author, self._clock.now())

@@ -6,6 +6,7 @@ Durations are seconds, sizes are bytes, CPU is nano-CPUs (10**9 is one core).
 """
 
 from swarm.model.specs.autoscale import Autoscale, Measure, ScaleMetric
+from swarm.model.specs.confinement import Confinement
 from swarm.model.specs.driver_volumes import DriverDescription, DriverVolumeSpec, Topology
 from swarm.model.specs.nodes import (
     FIRST_VERSION,
@@ -82,6 +83,7 @@ __all__ = [
     "STOP_GRACE_S",
     "Autoscale",
     "ClusterSettings",
+    "Confinement",
     "ContainerSpec",
     "Dependency",
     "DriverDescription",

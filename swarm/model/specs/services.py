@@ -8,6 +8,7 @@ from attrs import field, frozen
 
 from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale
+from swarm.model.specs.confinement import Confinement
 from swarm.model.specs.order import Dependency
 from swarm.model.specs.runtimes import ContainerSpec, GenericSpec, Labels, ProcessSpec, RuntimeSpec
 from swarm.model.specs.schedule import Schedule
@@ -279,6 +280,11 @@ class ServiceSpec:
     at_most_one: bool = False
     """No slot's program ever runs twice at a time, not even while a node is cut off: its node stops it then, and the
     successor waits for that."""
+    confinement: Confinement | None = None
+    """None if the revision was granted host privileges, or was stored by a release that did not record this.
+
+    The leader sets it whenever it creates a revision, and ignores the value that a client sends.
+    """
 
     def part(self, slot: int, node: str) -> str:
         """What tells the service's tasks apart: the number of the slot, which begins at 0 for jobs. Without slots, the
