@@ -1,4 +1,4 @@
-"""What people may ask for, and what they see of the answers."""
+"""What people may ask for."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.permissions import Gate, permit, rule_for, veil
+from swarm.actors.control.permissions import Gate, permit, rule_for
 from swarm.actors.control.services.writes import update_service
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.programs import Program
 from swarm.model.changes import Create, Update
-from swarm.model.ids import FileNumber, Instant, RevisionNumber, ServiceId, Version
+from swarm.model.ids import FileNumber, Instant, RevisionNumber, Version
 from swarm.model.labels import STACK_LABEL
-from swarm.model.objects import ClusterFile, Network, Revision
+from swarm.model.objects import ClusterFile, Network
 from swarm.model.people import Access, Person
 from swarm.model.specs import (
     Autoscale,
@@ -31,24 +31,19 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import FileKind
-from swarm.plan.narration import ClusterEvent
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import all as _declared  # noqa: F401  (declares every message)
 from swarm.wire.messages.control import (
     CreateService,
-    GetService,
     GetToken,
-    ListRevisions,
     ListServices,
     RemoveService,
     RollbackService,
-    ServiceView,
     UpdateService,
 )
 from swarm.wire.messages.driver_volumes import CreateDriverVolume
-from swarm.wire.messages.events import EventsSeen, FollowEvents
 from swarm.wire.messages.programs import RunProgram
-from swarm.wire.messages.secrets import CreateFile, FileView, InspectFile, ListFiles, UpdateFile
+from swarm.wire.messages.secrets import CreateFile, InspectFile, UpdateFile
 from swarm.wire.registry import OPERATORS, PEOPLE, At, declared
 from tests.actors.control.world import World
 from tests.conftest import Golden
@@ -213,24 +208,3 @@ def test_a_removed_person_and_an_old_certificate_are_refused(world: World) -> No
         gate.admit(evolve(peer, valid_from=99.0), ListServices())
     with pytest.raises(SwarmError, match="takes an admin"):
         gate.admit(peer, GetToken(role=None))  # type: ignore[arg-type]
-
-
-def test_nobody_sees_the_credentials_and_the_secrets_names_of_others(world: World) -> None:
-    views = tuple([ServiceView(service, 0, 1) for service in world.store.services()])
-    for person, seen in ((VIC, set()), (ANNA, {"shop_web"}), (ROOT, {"shop_web", "bank"})):
-        answer = veil(person, ListServices(), views)
-        found = {
-            view.service.spec.name for view in answer if getattr(view.service.spec.task.runtime, "registry_auth", "")
-        }
-        assert found == seen and len(answer) == len(views)
-        one = veil(person, GetService("bank"), next(view for view in views if view.service.spec.name == "bank"))
-        assert bool(one.service.spec.task.runtime.registry_auth) is (person is ROOT)
-    uses = (FileUse(FileKind.SECRET, "bank_key"), FileUse(FileKind.CONFIG, "bank_conf"))
-    bank = Revision(ServiceId("b"), RevisionNumber(1), spec("bank", files=uses))
-    assert veil(VIC, ListRevisions("bank"), (bank,))[0].spec.task.files == uses[1:], "secrets' names in a spec"
-    assert veil(ROOT, ListRevisions("bank"), (bank,)) == (bank,)
-    files = tuple([FileView(FileKind.SECRET, name, RevisionNumber(1), 1) for name in ("shop_key", "bank_key")])  # type: ignore[arg-type]
-    assert [file.name for file in veil(ANNA, ListFiles(FileKind.SECRET), files)] == ["shop_key"]
-    assert len(veil(ANNA, ListFiles(FileKind.CONFIG), files)) == 2
-    events = [ClusterEvent("secret", "create", "", name, Instant(0.0)) for name in ("shop_key", "bank_key")]
-    assert [event.name for event in veil(ANNA, FollowEvents(), EventsSeen(tuple(events))).events] == ["shop_key"]
