@@ -18,6 +18,7 @@ from attrs import evolve
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.description import Describer
 from swarm.actors.agent.entering import EnteredAgent
+from swarm.actors.agent.image_access import ImageAuthorizer
 from swarm.actors.agent.leases import LeaseKeeper
 from swarm.actors.agent.measuring import MeasuredTask, UsageKeeper
 from swarm.actors.agent.messages import (
@@ -99,6 +100,7 @@ class Agent(EnteredAgent):
         self._mesh = MeshKeeper(config.node_id, config.data_plane, address_of, entropy, underlay, again)
         self._store = store
         self._files = FileKeeper(files)
+        self._images = ImageAuthorizer()
         self._strays = StrayKeeper(executors)
         self._readers = Readers()
         self._finder = finder
@@ -209,7 +211,7 @@ class Agent(EnteredAgent):
             await self._reporter.tell(SessionEnded(session.session_id))
 
     def _use_session(self, session: SessionUp | None) -> None:
-        self._session = self._files.session = self._strays.session = session
+        self._session = self._files.session = self._strays.session = self._images.session = session
         self._networks.session = self._usage.session = self._leases.session = session
 
     @on(SessionItemCame)
@@ -279,7 +281,8 @@ class Agent(EnteredAgent):
                 yield MeasuredTask(self._workload(known.stored), known.actor.status)
 
     def _workload(self, stored: StoredTask) -> Workload:
-        return self._config.workload(stored, self._describer.newest, self._files.directory(stored.task.id, stored.spec))
+        files_dir = self._files.directory(stored.task.id, stored.spec)
+        return self._images.attach(self._config.workload(stored, self._describer.newest, files_dir))
 
     # --- the record ------------------------------------------------------------------------------------------------
     def _fell_behind(self) -> None:

@@ -18,7 +18,7 @@ from attrs import evolve
 
 from swarm.actors.dispatcher.batch import NodeWish, Waiter, removed_text
 from swarm.actors.dispatcher.departures import Departures
-from swarm.actors.dispatcher.permitted import bounded, check_description, file_for, is_news
+from swarm.actors.dispatcher.permitted import bounded, check_description, check_local_image, file_for, is_news
 from swarm.actors.dispatcher.presence import TICK_S, Presence
 from swarm.actors.dispatcher.proposer import Proposed, Proposer, take_out
 from swarm.actors.dispatcher.secret_drivers import Dial, content_from, question
@@ -49,6 +49,7 @@ from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.addresses import split_address
 from swarm.wire.messages.dispatcher import (
     MANAGER_DETAIL,
+    AuthorizeLocalImage,
     AwaitDeparture,
     ConfirmNetworks,
     DescribeNode,
@@ -228,6 +229,11 @@ class Dispatcher(Actor):
         asked = question(self._view, file, request.task_id)
         self.answer_in_job(turn, content_from, self._dial_plugin, file, asked)
         return None
+
+    @on(AuthorizeLocalImage)
+    def authorize_image(self, request: AuthorizeLocalImage, turn: Turn[None]) -> None:
+        """Refuse a local image that belongs to another stack than the task."""
+        check_local_image(self._view, self._sessions.named(turn.caller, request.session_id).node_id, request)
 
     @on(FindGoneNodes)
     def find_gone(self, request: FindGoneNodes, turn: Turn[GoneNodes]) -> GoneNodes:

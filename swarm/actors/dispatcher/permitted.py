@@ -14,12 +14,14 @@ from attrs import evolve
 from swarm.model.codec.plain import dumps
 from swarm.model.ids import NodeId
 from swarm.model.objects import ClusterFile, Task, TaskStatus
-from swarm.model.specs import NodeDescription
+from swarm.model.specs import ContainerSpec, NodeDescription
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import FILE_TEMPLATES
+from swarm.plan.images.access import find_local_refusal, list_offered_names
+from swarm.plan.images.needs import digest_in
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.dispatcher import GetFile
+from swarm.wire.messages.dispatcher import AuthorizeLocalImage, GetFile
 from swarm.wire.mux.frames import cut
 
 TEXT_MAX = 4096
@@ -68,6 +70,22 @@ def check_description(description: NodeDescription) -> None:
 def _check(data: bytes, most: int, what: str) -> None:
     if len(data) > most:
         raise SwarmError(ErrorCode.INVALID, f"{what} has {len(data)} bytes; managers keep {most} at most")
+
+
+def check_local_image(view: StoreView, node_id: NodeId, request: AuthorizeLocalImage) -> None:
+    """Raise DENIED unless the node's task may run the local image that has the requested names."""
+    task = view.task(request.task_id)
+    spec = None if task is None or task.node_id != node_id else view.spec_of(task)
+    if spec is None:
+        raise SwarmError(ErrorCode.DENIED, f"task {request.task_id} is not a task of this node")
+    runtime = spec.task.runtime
+    if spec.confinement is None or not isinstance(runtime, ContainerSpec):
+        return
+    # An older build has lost its tag to a newer one, so only the store still has its name.
+    names = [*request.names, *list_offered_names(view, digest_in(runtime.image))]
+    refusal = find_local_refusal(view, spec.confinement.stacks, runtime.image, names)
+    if refusal:
+        raise SwarmError(ErrorCode.DENIED, refusal)
 
 
 def file_for(view: StoreView, node_id: NodeId, request: GetFile) -> ClusterFile:

@@ -222,6 +222,19 @@ class GetFile(Request[FileContent]):
     number: FileNumber
 
 
+@wire_message("dispatcher.authorize_image", to="dispatcher", at=At.LEADER, roles=NODES)
+@frozen
+class AuthorizeLocalImage(Request[None]):
+    """Ask whether a confined task of the calling node may run a local image that has these names on the node.
+
+    NOT_FOUND: there is no such session. DENIED: the image belongs to another stack, or the task to another node.
+    """
+
+    session_id: str
+    task_id: TaskId
+    names: tuple[str, ...]
+
+
 @frozen
 class ForeignNode:
     """A node that has left traces on the calling node's machine."""
