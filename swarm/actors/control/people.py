@@ -117,6 +117,7 @@ class PeopleApi(OperatorsActor):
         self.answer_in_job(turn, self._log_in, request)
 
     async def _log_in(self, request: LogIn) -> PersonCertificate:
+        """Issue a certificate and consume the token, in a transaction that changes no other user."""
         for _ in range(TRIES):
             cluster = the_cluster(await self._barrier())
             person = admitted(cluster, request.token, self._clock.now())
