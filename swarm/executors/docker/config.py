@@ -89,6 +89,20 @@ def container_config(workload: Workload, spec: ContainerSpec, network: str = "",
     return config
 
 
+def stack_network_name(workload: Workload) -> str:
+    """Return the engine's name for the stack bridge that the task's container uses in place of the default bridge.
+
+    The name is empty if the task is not confined, or has another network. See `stack_bridges.py`.
+    """
+    confinement, task = workload.spec.confinement, workload.spec.task
+    spec = task.runtime
+    if confinement is None or not isinstance(spec, ContainerSpec):
+        return ""
+    if task.networks or spec.network is NetworkMode.HOST or spec.isolation.network_of:
+        return ""
+    return f"swarm-stack-{confinement.stack}-{workload.node_id}"
+
+
 def with_network_mode(config: JsonObject, mode: str) -> JsonObject:
     """The container with this network in place of its own."""
     host = config["HostConfig"]
@@ -151,7 +165,8 @@ def _resource_variables(workload: Workload) -> list[str]:
 def _host_config(workload: Workload, spec: ContainerSpec, network: str, resolver_file: str) -> JsonObject:
     requirements = workload.spec.task.resources
     limits = requirements.limits
-    mode = "host" if spec.network is NetworkMode.HOST else network or spec.isolation.network_of or "default"
+    bridge = stack_network_name(workload) or "default"
+    mode = "host" if spec.network is NetworkMode.HOST else network or spec.isolation.network_of or bridge
     host: JsonObject = {"RestartPolicy": {"Name": "no"}, "NetworkMode": mode}
     if limits.memory_bytes > 0:
         host["Memory"] = limits.memory_bytes

@@ -44,6 +44,7 @@ from swarm.executors.docker.making import Services
 from swarm.executors.docker.output import ContainerLogs, Pump
 from swarm.executors.docker.pulls import Images
 from swarm.executors.docker.removal import insisting, remove_container
+from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.stats import Stats
 from swarm.executors.guards import Guarding
 from swarm.executors.measuring import Consumption
@@ -100,6 +101,7 @@ class DockerExecutor(Guarding):
         self._stats = Stats(engine)
         self._programs = ContainerPrograms(EngineCalls(engine.dial))
         state = f"{directory}/{node_id}"
+        self._stack_bridges = StackBridges(engine, node_id, state)
         self._services = Services(
             engine,
             self._changes,
@@ -108,6 +110,7 @@ class DockerExecutor(Guarding):
             self._read,
             self._networks,
             self._programs,
+            self._stack_bridges,
             labels={LABEL_NODE_STATE: state, **({LABEL_CLUSTER_ID: cluster_id} if cluster_id else {})},
             state=state,
             api_socket=api_socket,
@@ -202,6 +205,8 @@ class DockerExecutor(Guarding):
         for container in found:
             await remove_container(self._engine, container["Id"], container["Labels"])
         self._changes.notify(task_id)
+        if found:
+            await self._stack_bridges.sweep()
 
     async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
         await self._networks.connect(place, peers)
@@ -264,6 +269,7 @@ class DockerExecutor(Guarding):
             self._opened.set()
             nursery.start_soon(self._events.run)
             nursery.start_soon(self._networks.keep)
+            nursery.start_soon(self._stack_bridges.keep)
 
     async def _why_no_networks(self) -> str:
         why = await self._networks.why_not()

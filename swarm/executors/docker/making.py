@@ -20,6 +20,7 @@ from swarm.executors.docker.config import (
     LABEL_TASK_ID,
     JsonObject,
     container_config,
+    stack_network_name,
     with_network_mode,
 )
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
@@ -31,6 +32,7 @@ from swarm.executors.docker.inspected import (
 )
 from swarm.executors.docker.listings import Listings
 from swarm.executors.docker.output import Pump
+from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.task_volumes import make_volumes, volumes_left, volumes_of_image, with_volumes
 from swarm.executors.files import hand_over
 from swarm.model.addresses.subnets import bridge_name
@@ -57,6 +59,7 @@ class Services:
     """Starts to fill a pump with a container's output."""
     networks: Networks
     programs: ContainerPrograms
+    stack_bridges: StackBridges
     labels: Mapping[str, str] = field(factory=dict)
     """Set on every container. They show other nodes of the machine which node it belongs to."""
     warnings: dict[TaskId, str] = field(factory=dict)
@@ -164,7 +167,8 @@ class OwnContainer:
         # From the Engine API's JSON, since the SDK's keyword arguments lag behind it.
         create = methodcaller("create_container_from_config", config, self.name)
         try:
-            made = await self._engine.call(create, failing_is_final=True)
+            async with self._services.stack_bridges.hold(stack_network_name(self._workload)):
+                made = await self._engine.call(create, failing_is_final=True)
             self.made = str(made["Id"])
             self._services.warnings[self._workload.task_id] = "; ".join(made.get("Warnings") or ())
         except EngineRefused as error:

@@ -50,6 +50,8 @@ PREFIX_MIN = 8
 PREFIX_MAX = 28
 """The smallest subnet: for three nodes with one container each."""
 BRIDGE_PREFIX = "swarm-"
+STACK_BRIDGE_PREFIX = "swarm-s"
+"""The prefix of the devices that replace the engine's default bridge for confined containers."""
 VXLAN_PORT = 4789
 """UDP port assigned by IANA. Nodes must accept each other's packets on it."""
 MTU_MIN, MTU_MAX = 576, 65_535 - 70

@@ -19,6 +19,7 @@ from swarm.model.addresses.mesh import (
     has_mesh_address,
     mesh_address,
 )
+from swarm.model.addresses.subnets import STACK_BRIDGE_PREFIX
 from swarm.model.ids import NodeNumber
 from swarm.model.states import Protocol
 from swarm.plan.mesh.content import LEAD, PICK, USUAL, Element, Family, Map, chain_rules, table_rules
@@ -86,7 +87,7 @@ _CHAINS = f"""\
     type nat hook prerouting priority dstnat - 10;
     iifname "{DEVICE}" meta l4proto . th dport vmap @{Map.HERE}
     iifname "{DEVICE}" meta l4proto . th dport vmap @{Map.PORTS} comment "the sender has yet to hear of the change"
-    iifname "swarm-*" fib daddr . iif type local return comment "the gateway answers for names"
+    iifname "swarm-*" iifname != "{STACK_BRIDGE_PREFIX}*" fib daddr . iif type local return comment "the gateway answers DNS"
     ip daddr != {{ {NOT_SERVED} }} fib daddr type local meta l4proto . th dport vmap @{Map.PORTS}
   }}
   chain own {{
