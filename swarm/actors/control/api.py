@@ -7,6 +7,8 @@ and shows (`views.py`). `requests.py` reads and commits.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from attrs import evolve
@@ -17,6 +19,7 @@ from swarm.actors.control.driver_volumes import with_driver_volumes
 from swarm.actors.control.foresight import ForesightApi
 from swarm.actors.control.lookup import find_node, find_service, find_task
 from swarm.actors.control.nodes_api import NodesApi
+from swarm.actors.control.replies import restore_hidden, veil
 from swarm.actors.control.requests import Read
 from swarm.actors.control.secrets.secret_requests import still_newest, with_versions
 from swarm.actors.control.services import writes
@@ -30,9 +33,10 @@ from swarm.actors.control.streams.progress import follow_service
 from swarm.actors.control.volumes_api import VolumesApi
 from swarm.actors.unshown import shown
 from swarm.model.changes import Create, Group, Update
+from swarm.model.hidden import HIDDEN_LOGIN, SAME_LOGIN, get_login, replace_login
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Network, ProgramNote, Revision, Service
-from swarm.model.people import MARK
+from swarm.model.people import MARK, Access, Person
 from swarm.model.specs import ServiceSpec
 from swarm.model.spelling import as_stored
 from swarm.model.store.view import StoreView
@@ -40,6 +44,7 @@ from swarm.plan.progress.counts import keeps_failing
 from swarm.plan.progress.preview import preview_slices
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.runtime.actor import on
+from swarm.runtime.errors import SwarmError
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import control as api
 from swarm.wire.messages import networks as networks_api
@@ -48,6 +53,11 @@ from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.overview import ClusterChanges, WatchCluster
 from swarm.wire.messages.programs import NoteProgram
 from swarm.wire.messages.runs import RunStarted, StartRun
+
+LOGIN_DROPPED = (
+    "the service has no registry login now: a stored login is only sent to the registry that it was set for; "
+    "--with-registry-auth sets a new one"
+)
 
 
 def accepted(view: StoreView, asked: ServiceSpec, former: Service | None = None) -> tuple[ServiceSpec, tuple[str, ...]]:
@@ -62,6 +72,38 @@ def accepted(view: StoreView, asked: ServiceSpec, former: Service | None = None)
     return spec if former is None else as_stored(spec, former.spec), warnings + more
 
 
+def find_user(view: StoreView, author: str) -> Person:
+    """Return the user behind an author. An operator on a node counts as an admin, and a removed user as a viewer."""
+    if not author.startswith(MARK):
+        return Person(author, Access.ADMIN)
+    name, people = author.removeprefix(MARK), view.cluster.people if view.cluster is not None else ()
+    return next((person for person in people if person.name == name), Person(name))
+
+
+@contextmanager
+def filter_errors(view: StoreView, author: str, request: object) -> Iterator[None]:
+    """Filter the block's error like a reply: one about a stored spec can name a secret that is hidden from the author."""
+    try:
+        yield
+    except SwarmError as error:
+        raise veil(find_user(view, author), request, error) from None
+
+
+def accept_request(
+    view: StoreView, author: str, request: api.CreateService | api.UpdateService, former: Service | None = None
+) -> tuple[ServiceSpec, tuple[str, ...]]:
+    """Like `accepted`, but first restore the parts of `former` that were hidden from the author."""
+    restored = asked = request.spec
+    if former is not None:
+        history = (revision.spec for revision in view.revisions_of(former.id))
+        restored = restore_hidden(find_user(view, author), asked, former.spec, history)
+    elif get_login(asked) in (HIDDEN_LOGIN, SAME_LOGIN):  # the spec was copied from another service
+        restored = replace_login(asked, "")
+    with filter_errors(view, author, request):
+        spec, warnings = accepted(view, restored, former)
+    return spec, (*warnings, LOGIN_DROPPED) if get_login(asked) and not get_login(restored) else warnings
+
+
 class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
     """Serves `swarm/wire/messages/control.py`."""
 
@@ -71,7 +113,7 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
         """Create a service, or only show the plan."""
 
         def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
-            spec, warnings = accepted(view, request.spec)
+            spec, warnings = accept_request(view, self._author(turn), request)
             id, group = writes.create_service(
                 view, spec, self._author(turn), self._clock.now(), self._manager.entropy, request.message
             )
@@ -79,7 +121,7 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
             return group, lambda after: api.ServiceWritten(find_service(after, id), warnings)
 
         if request.plan_only:
-            self._preview(turn, request.spec, None)
+            self._preview(turn, request)
         else:
             self._write(turn, decide)
 
@@ -88,7 +130,7 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
         """Make this spec the next revision, or only show the plan."""
 
         def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
-            spec, warnings = accepted(view, request.spec, find_service(view, request.id))
+            spec, warnings = accept_request(view, self._author(turn), request, find_service(view, request.id))
             group = writes.update_service(
                 view, request.id, request.version, spec, self._author(turn), self._clock.now(), request.message
             )
@@ -96,17 +138,18 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
             return group, lambda after: api.ServiceWritten(find_service(after, request.id), warnings)
 
         if request.plan_only:
-            self._preview(turn, request.spec, request)
+            self._preview(turn, request)
         else:
             self._write(turn, decide)
 
-    def _preview(self, turn: Turn[api.ServiceWritten], asked: ServiceSpec, update: api.UpdateService | None) -> None:
+    def _preview(self, turn: Turn[api.ServiceWritten], request: api.CreateService | api.UpdateService) -> None:
         """Refuse what the write would refuse, then simulate the change on a copy of the state, one slice at a time."""
+        update = request if isinstance(request, api.UpdateService) else None
 
         async def answer() -> api.ServiceWritten:
             view = await self._barrier()
             former = None if update is None else find_service(view, update.id)
-            (spec, warnings), now = accepted(view, asked, former), self._clock.now()
+            (spec, warnings), now = accept_request(view, self._author(turn), request, former), self._clock.now()
             if update is None:
                 writes.create_service(view, spec, NodeId(""), now, self._manager.entropy)
                 service = Service(ServiceId(""), spec)
@@ -122,9 +165,10 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
     def rollback_service(self, request: api.RollbackService, turn: Turn[api.ServiceWritten]) -> None:
 
         def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
-            id, group = writes.rollback_service(
-                view, request.who, request.to_revision, self._author(turn), self._clock.now(), request.message
-            )
+            with filter_errors(view, self._author(turn), request):
+                id, group = writes.rollback_service(
+                    view, request.who, request.to_revision, self._author(turn), self._clock.now(), request.message
+                )
             return group, lambda after: api.ServiceWritten(find_service(after, id))
 
         self._write(turn, decide)
