@@ -42,17 +42,21 @@ from swarm.commands.stacks.plan import (
     warn_of_empty_volumes,
 )
 from swarm.commands.stacks.sources import read, sources
+from swarm.model.hidden import HIDDEN_LOGIN, SAME_LOGIN, get_login, replace_login
 from swarm.model.image import image_name, with_tag
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind
-from swarm.wire.messages.control import ListServices, ListTasks, RemoveService, ServiceWritten
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.control import ListServices, ListTasks, RemoveService, ServiceWritten, UpdateService
 from swarm.wire.messages.networks import ListNetworks, NetworkCreated, RemoveNetworks
 from swarm.wire.messages.secrets import CreateFile, FileWritten, ListFiles, RemoveFiles, UpdateFile
 from swarm.wire.messages.volumes import ListVolumes
 
 COMPOSE_PLUGIN = ("docker", "compose")
 COMPOSE_PROGRAM = ("docker-compose",)
+LOGIN_CHECK_S = 20.0
+"""Seconds to wait for a manager to compare a registry login. Long enough for an election."""
 
 
 class Resolve(StrEnum):
@@ -131,6 +135,8 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
             output.note(f"error: {text}")
         stop(in_the_way[-1])
     stack = evolve(stack, services=tuple(_with_images(context, stack, present, options)))
+    if options.with_auth:
+        stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, present)))
     previews = [
         (update, context.ask(evolve(update, plan_only=True, leave=()))) for update in file_updates(stack, present)
     ]
@@ -221,6 +227,29 @@ def _with_images(context: Context, stack: Stack, present: Present, options: Depl
                     stop(f"image {known[image]} is not on this machine, and no registry has it", hint=hint)
             spec = with_image(spec, known[image])
         yield spec
+
+
+def _omit_unchanged_logins(context: Context, stack: Stack, present: Present) -> Iterator[ServiceSpec]:
+    """Yield the services, without the registry logins that the cluster already has but hides from this user.
+
+    The command cannot compare a hidden login with its own, so it asks a manager. A service without a login keeps the
+    stored one.
+    """
+    stored = {view.service.spec.name: view.service for view in present.services}
+    for spec in stack.services:
+        service, login = stored.get(spec.name), get_login(spec)
+        is_hidden = service is not None and get_login(service.spec) == HIDDEN_LOGIN
+        yield (
+            replace_login(spec, "") if service and login and is_hidden and _has_login(context, service, login) else spec
+        )
+
+
+def _has_login(context: Context, service: Service, login: str) -> bool:
+    request = UpdateService(service.id, service.version, replace_login(service.spec, login), plan_only=True)
+    try:
+        return get_login(context.ask_quietly(request, LOGIN_CHECK_S).service.spec) == SAME_LOGIN
+    except SwarmError:
+        return False  # sending the login again is harmless, and the update reports any lasting error
 
 
 # --- reading and removing ------------------------------------------------------------------------------------------
