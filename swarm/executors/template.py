@@ -6,27 +6,48 @@ unchanged.
 
 Beyond Docker's, `{{index .Task.Secrets "db-password"}}` and `.Task.Configs` stand for the path of a file, for programs
 that want it as an argument. The content is never inserted, because everyone can read command lines.
+
+All texts of a spec share one `Budget`, and each templated file has its own. The managers admit a spec with a smaller budget
+than the nodes use, which leaves a margin for longer values on the node and for specs that earlier releases stored.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from swarm.executors.base import ExecutorError, Workload
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.quote import brief
+from swarm.model.rules.containers import PATH_LENGTH_MAX
+from swarm.model.rules.limits import template_texts
 from swarm.model.specs import ContainerSpec, FileUse, Mount, ProcessSpec, ServiceSpec
 from swarm.model.states import FileKind
-from swarm.model.template_text import ENV, TemplateError, Value
+from swarm.model.template_text import ENV, Budget, Tables, TemplateError, TemplateLimitError, Value
 from swarm.model.template_text import expand as expand  # executors of others import it from here
 
+ADMISSION_STEPS_MAX = 10_000
+"""Steps that the leader spends on a spec: enough for the 1,000 placeholders that it may have."""
+ADMISSION_CHARACTERS_MAX = 1 << 20
+FILE_PLACEHOLDERS_MAX = 10_000
+"""Placeholders in one templated secret or config."""
+FILES_GROWTH_BYTES_MAX = 16 << 20
+"""Bytes that expansion may add to all files of a task together. The node keeps them in memory."""
+
 _ROOTS = ("Service", "Node", "Task")
-_FIELD = re.compile(r"(?<![\w.)])\.([A-Za-z_]\w*)")
-"""The first name of a placeholder."""
+_SIMILARITY_MIN = 0.75
+"""The `difflib` ratio from which a name counts as a misspelled root."""
+_WITHOUT_LETTERS = {root: str.maketrans("", "", root) for root in _ROOTS}
+_FIELD = re.compile(r"\.(?<![\w.)]\.)([A-Za-z_]\w{2,10})(?!\w)")
+"""The first name of a placeholder, if its length allows it to resemble one of `_ROOTS`."""
+_DOTS_PER_STEP = 4
+_COMPARISON_STEPS = 10
+"""The cost of one `difflib` comparison."""
+_SAMPLE_ID = "x" * 25
+"""As long as a real ID."""
 
 
 def values_of(workload: Workload) -> dict[str, Value]:
@@ -70,26 +91,71 @@ def _places(workload: Workload, kind: FileKind) -> dict[str, Value]:
 def expand_workload(workload: Workload) -> Workload:
     """The workload with all placeholders expanded. Raises an `ExecutorError` that says where a wrong one is."""
     try:
-        return evolve(workload, spec=_expand_spec(workload.spec, values_of(workload)))
+        return evolve(workload, spec=_expand_spec(workload.spec, values_of(workload), Budget()))
     except TemplateError as error:
         raise ExecutorError(str(error)) from None
 
 
 def expand_file(workload: Workload, use: FileUse, contents: Mapping[FileUse, bytes]) -> bytes:
-    """The content of a secret or config that is a template, as one task gets it. `contents` are all its files.
+    """Return the content of one templated secret or config. See `expand_files`."""
+    return dict(expand_files(workload, [use], contents))[use]
+
+
+def expand_files(
+    workload: Workload, templates: Collection[FileUse], contents: Mapping[FileUse, bytes]
+) -> Iterator[tuple[FileUse, bytes]]:
+    """Yield each of the `templates` with the content that this task gets. `contents` are all files of the task.
 
     Besides the placeholders, `{{env "NAME"}}`, `{{secret "NAME"}}` and `{{config "NAME"}}` stand for a variable of the task
     and for its other files, by the name or the target. Raises `ExecutorError`, whose text has nothing of a secret.
     """
-    tables: dict[str, dict[str, str]] = {ENV: _environment(expand_workload(workload)), "secret": {}, "config": {}}
-    for other, data in contents.items():
-        for name in (other.name, other.target or other.name):
-            tables[other.kind.value][name] = _text(data)
-    try:
-        return expand(_text(contents[use]), values_of(workload), tables).encode(errors="surrogateescape")
-    except TemplateError as error:
-        why = "its template has a wrong placeholder" if use.kind is FileKind.SECRET else str(error)
-        raise ExecutorError(f"{use.kind.value} {use.name}: {why}") from None
+    if not templates:
+        return
+    tables: dict[str, Mapping[str, str]] = {ENV: _environment(expand_workload(workload))}
+    for kind in FileKind:
+        uses = [use for use in contents if use.kind is kind]
+        tables[kind.value] = _FileTable(
+            {name: contents[use] for use in uses for name in (use.name, use.target) if name}
+        )
+    values, growth = values_of(workload), 0
+    for use in templates:
+        try:
+            data = _expand_content(contents[use], values, tables)
+            growth += len(data) - len(contents[use])
+            if growth > FILES_GROWTH_BYTES_MAX:
+                raise TemplateLimitError(
+                    f"templates add more than {FILES_GROWTH_BYTES_MAX >> 20} MiB to the task's files"
+                )
+        except TemplateError as error:
+            may_leak = use.kind is FileKind.SECRET and not isinstance(error, TemplateLimitError)
+            why = "its template has a wrong placeholder" if may_leak else str(error)
+            raise ExecutorError(f"{use.kind.value} {use.name}: {why}") from None
+        yield use, data
+
+
+def _expand_content(data: bytes, values: Mapping[str, Value], tables: Tables) -> bytes:
+    if data.count(b"{{") > FILE_PLACEHOLDERS_MAX:
+        raise TemplateLimitError(f"its template has more than {FILE_PLACEHOLDERS_MAX} placeholders")
+    return expand(_text(data), values, tables).encode(errors="surrogateescape")
+
+
+@frozen(eq=False)
+class _FileTable(Mapping[str, str]):
+    """A task's files by name. Only the files that a template reads are decoded, since a task may have 250 MB of them."""
+
+    _contents: Mapping[str, bytes]
+
+    def __getitem__(self, name: str) -> str:
+        return _text(self._contents[name])
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._contents
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._contents)
+
+    def __len__(self) -> int:
+        return len(self._contents)
 
 
 def _text(data: bytes) -> str:
@@ -102,80 +168,140 @@ def _environment(workload: Workload) -> dict[str, str]:
     return {name: value for name, equals, value in (entry.partition("=") for entry in entries) if equals}
 
 
-def check(spec: ServiceSpec) -> None:
-    """Raise `TemplateError` (a `ValueError`) when a placeholder of the spec cannot be expanded on any node."""
-    sample = Workload(TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n"), "host", spec)
-    _expand_spec(spec, values_of(sample))
+def check(spec: ServiceSpec, former: ServiceSpec | None = None) -> None:
+    """Raise `TemplateError` (a `ValueError`) if a placeholder of the spec is wrong on every node, or too expensive.
+
+    A stored spec (`former`) that exceeds the budget can still be changed, as long as its templates stay the same.
+    """
+    try:
+        _expand_sample(spec)
+    except TemplateLimitError:
+        if former is None or template_texts(spec) != template_texts(former) or not _exceeds_budget(former):
+            raise
 
 
-def _expand_spec(spec: ServiceSpec, values: Mapping[str, Value]) -> ServiceSpec:
-    runtime = spec.task.runtime
+def _expand_sample(spec: ServiceSpec) -> None:
+    task, service, node = TaskId(_SAMPLE_ID), ServiceId(_SAMPLE_ID), NodeId(_SAMPLE_ID)
+    sample = Workload(task, service, RevisionNumber(1), Slot(1), node, "host", spec)
+    _expand_spec(spec, values_of(sample), Budget(ADMISSION_STEPS_MAX, ADMISSION_CHARACTERS_MAX))
+
+
+def _exceeds_budget(spec: ServiceSpec) -> bool:
+    try:
+        _expand_sample(spec)
+    except TemplateError as error:
+        return isinstance(error, TemplateLimitError)
+    return False
+
+
+def _expand_spec(spec: ServiceSpec, values: Mapping[str, Value], budget: Budget) -> ServiceSpec:
+    runtime, expander = spec.task.runtime, _Expander(values, budget)
     expanded = runtime
     match runtime:
         case ProcessSpec():
             expanded = evolve(
                 runtime,
-                command=tuple(
-                    [_expand_at(f"argument {number}", text, values) for number, text in enumerate(runtime.command, 1)]
-                ),
-                env=_expand_env(runtime.env, values),
-                dir=_expand_at("directory", runtime.dir, values),
+                command=expander.expand_arguments(runtime.command, keep_unknown=False),
+                env=expander.expand_env(runtime.env),
+                dir=expander.expand_field("directory", runtime.dir),
             )
         case ContainerSpec():
             expanded = evolve(
                 runtime,
-                command=tuple([_expand_known(text, values) for text in runtime.command]),
-                args=tuple([_expand_known(text, values) for text in runtime.args]),
-                env=_expand_env(runtime.env, values),
-                hostname=_expand_at("hostname", runtime.hostname, values),
-                mounts=tuple(_expand_mount(mount, values) for mount in runtime.mounts),
+                command=expander.expand_arguments(runtime.command, keep_unknown=True),
+                args=expander.expand_arguments(runtime.args, keep_unknown=True),
+                env=expander.expand_env(runtime.env),
+                hostname=expander.expand_field("hostname", runtime.hostname),
+                mounts=tuple(map(expander.expand_mount, runtime.mounts)),
             )
     return spec if expanded == runtime else evolve(spec, task=evolve(spec.task, runtime=expanded))
 
 
-def _expand_known(text: str, values: Mapping[str, Value]) -> str:
-    try:
-        return expand(text, values)
-    except TemplateError:
-        return text  # `docker ps --format '{{.Names}}'` has placeholders of its own
+@frozen
+class _Expander:
+    """Expands the fields of one spec within one budget."""
+
+    values: Mapping[str, Value]
+    budget: Budget
+
+    def expand_field(self, where: str, text: str) -> str:
+        """Expand one text. An error names the field (`where`) and keeps its class."""
+        try:
+            return expand(text, self.values, budget=self.budget)
+        except TemplateError as error:
+            raise type(error)(f"{where}: {error}") from None
+
+    def expand_arguments(self, arguments: Sequence[str], *, keep_unknown: bool) -> tuple[str, ...]:
+        """Expand a command line. With `keep_unknown`, an argument with a wrong placeholder stays unchanged."""
+        expanded = list(arguments)
+        for index, text in enumerate(arguments):
+            if "{{" not in text:
+                continue
+            try:
+                expanded[index] = self.expand_field(f"argument {index + 1}", text)
+            except TemplateError as error:
+                # `docker ps --format '{{.Names}}'` has placeholders of its own. An exhausted budget says nothing about
+                # whose placeholders they are, so it is always an error.
+                if not keep_unknown or isinstance(error, TemplateLimitError):
+                    raise
+        return tuple(expanded)
+
+    def expand_env(self, env: Sequence[str]) -> tuple[str, ...]:
+        """Expand values only. An entry without `=` stays as it is, and so does a value with braces of another program."""
+        entries = list(env)
+        for index, entry in enumerate(env):
+            name, _, value = entry.partition("=")
+            if "{{" not in value:
+                continue
+            where = f"environment variable {brief(name)}"
+            try:
+                is_ours = _has_cluster_placeholder(value, self.budget)
+            except TemplateLimitError as error:
+                raise TemplateLimitError(f"{where}: {error}") from None
+            if is_ours:
+                entries[index] = f"{name}={self.expand_field(where, value)}"
+        return tuple(entries)
+
+    def expand_mount(self, mount: Mount) -> Mount:
+        """Expand the paths, labels and driver options of a mount."""
+        of_mount = f"of mount {brief(mount.target)}"
+
+        def expand_path(what: str, text: str) -> str:
+            path = self.expand_field(f"{what} {of_mount}", text)
+            if len(path) > PATH_LENGTH_MAX and path != text:
+                raise TemplateLimitError(f"{what} {of_mount}: it expands to more than {PATH_LENGTH_MAX} characters")
+            return path
+
+        def expand_labels(what: str, labels: Mapping[str, str]) -> dict[str, str]:
+            return {
+                key: self.expand_field(f"{what} {brief(key)} {of_mount}", text) if "{{" in text else text
+                for key, text in labels.items()
+            }
+
+        return evolve(
+            mount,
+            source=expand_path("source", mount.source),
+            target=expand_path("target", mount.target),
+            labels=expand_labels("label", mount.labels),
+            driver_options=expand_labels("driver option", mount.driver_options),
+        )
 
 
-def _expand_env(env: Sequence[str], values: Mapping[str, Value]) -> tuple[str, ...]:
-    """Expand values only. An entry without `=` stays as it is, and so does a value with braces of another program."""
-    entries: list[str] = []
-    for entry in env:
-        name, equals, value = entry.partition("=")
-        if _is_ours(value):
-            value = _expand_at(f"environment variable {brief(name)}", value, values)
-        entries.append(name + equals + value)
-    return tuple(entries)
-
-
-def _is_ours(text: str) -> bool:
-    """Whether a text has placeholders of the cluster, or what may be mistyped ones.
+def _has_cluster_placeholder(text: str, budget: Budget) -> bool:
+    """Return whether a text has placeholders of the cluster, or what may be mistyped ones.
 
     `{{ correspondent }}` and `{{.Names}}` are for the program itself.
     """
-    return "{{" in text and any(get_close_matches(name, _ROOTS, 1, 0.75) for name in _FIELD.findall(text))
-
-
-def _expand_mount(mount: Mount, values: Mapping[str, Value]) -> Mount:
-    target = brief(mount.target)
-
-    def expand_labels(what: str, labels: Mapping[str, str]) -> dict[str, str]:
-        return {key: _expand_at(f"{what} {brief(key)} of mount {target}", text, values) for key, text in labels.items()}
-
-    return evolve(
-        mount,
-        source=_expand_at(f"source of mount {target}", mount.source, values),
-        target=_expand_at(f"target of mount {target}", mount.target, values),
-        labels=expand_labels("label", mount.labels),
-        driver_options=expand_labels("driver option", mount.driver_options),
-    )
-
-
-def _expand_at(where: str, text: str, values: Mapping[str, Value]) -> str:
-    try:
-        return expand(text, values)
-    except TemplateError as error:
-        raise TemplateError(f"{where}: {error}") from None
+    budget.charge_steps(text.count(".") // _DOTS_PER_STEP)
+    for name in dict.fromkeys(_FIELD.findall(text)):
+        if name in _ROOTS:
+            return True
+        budget.charge_steps(1)
+        for root, without_letters in _WITHOUT_LETTERS.items():
+            # The shared letters are an upper bound of the matches that `difflib` can find, and far cheaper to count.
+            shared = len(name) - len(name.translate(without_letters))
+            if 2 * shared >= _SIMILARITY_MIN * (len(name) + len(root)):
+                budget.charge_steps(_COMPARISON_STEPS)
+                if get_close_matches(name, [root], 1, _SIMILARITY_MIN):
+                    return True
+    return False

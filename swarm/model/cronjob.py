@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from swarm.model.quote import quoted
 from swarm.model.specs import (
     Global,
     GlobalJob,
@@ -22,6 +23,8 @@ from swarm.model.specs import (
 from swarm.model.states import RestartCondition
 
 PREFIX = "swarm.cronjob."
+DIGITS_MAX = 18
+"""Digits of a replica count that fits into 64 bits."""
 RUN_RESTARTS = RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=2)
 """How a job's tasks are restarted when nobody says so and somebody waits for the run's end. Without a limit it would never fail,
 and without restarts it would end with its node."""
@@ -38,7 +41,7 @@ def cronjob(labels: Labels) -> tuple[Schedule, str] | None:
     why = ""
     if len(words) == 6:
         if words[0] not in ("0", "00"):
-            why = f"{' '.join(words)!r} counts seconds, and a schedule has none: leave the first field out"
+            why = f"{quoted(' '.join(words))} counts seconds, and a schedule has none: leave the first field out"
         words = words[1:]
     is_skipping = labels.get(f"{PREFIX}skip-running", "").lower() == "true"
     return Schedule(" ".join(words), overlap=Overlap.SKIP if is_skipping else Overlap.REPLACE), why
@@ -57,7 +60,8 @@ def as_job(mode: Mode) -> Mode:
 def scheduled_mode(mode: Mode, labels: Labels) -> Mode:
     """The mode of a job with a schedule. Services for swarm-cronjob have no replicas while they do not run."""
     wanted = labels.get(f"{PREFIX}replicas", "")
-    if isinstance(mode, Replicated) and cronjob(labels) is not None and wanted.isdecimal() and int(wanted):
+    is_count = wanted.isdecimal() and len(wanted) <= DIGITS_MAX and int(wanted) > 0
+    if isinstance(mode, Replicated) and cronjob(labels) is not None and is_count:
         return as_job(Replicated(int(wanted)))
     return ReplicatedJob() if mode == Replicated(0) else as_job(mode)
 
@@ -71,5 +75,5 @@ def as_scheduled(spec: ServiceSpec) -> tuple[ServiceSpec, str]:
     if why:
         return spec, f"label {PREFIX}schedule: {why}"
     mode = scheduled_mode(spec.mode, spec.labels)
-    note = f"it is a job with the schedule {schedule.times!r} in UTC, which the cluster starts"
+    note = f"it is a job with the schedule {quoted(schedule.times)} in UTC, which the cluster starts"
     return evolve(spec, mode=mode, schedule=schedule, update=None, rollback=None), note

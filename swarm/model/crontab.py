@@ -11,6 +11,8 @@ from zlib import crc32
 
 from attrs import frozen
 
+from swarm.model.quote import brief, quoted
+
 MONTHS = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]
 DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"]
 NICKNAMES = {
@@ -86,14 +88,16 @@ def times_of(text: str, name: str) -> Times:
     """The times in `text` for the service called `name`. Raises `ValueError` with what is right."""
     words = NICKNAMES.get(text.strip().lower(), text).lower().split()
     if words and words[0].startswith("@"):
-        raise ValueError(f"{text!r} is not known: {', '.join(NICKNAMES)}, or five fields as in '0 3 * * *'")
+        raise ValueError(f"{quoted(text)} is not known: {', '.join(NICKNAMES)}, or five fields as in '0 3 * * *'")
     if len(words) == len(_FIELDS) + 1:
         raise ValueError(
-            f"{text!r} has six fields: a schedule has no seconds, since a run takes its time to start; leave the first one out"
+            f"{quoted(text)} has six fields: a schedule has no seconds, since a run takes its time to start; "
+            "leave the first one out"
         )
     if len(words) != len(_FIELDS):
         raise ValueError(
-            f"{text!r} has {len(words)} fields; it needs minute, hour, day of the month, month and day of the week: '0 3 * * *'"
+            f"{quoted(text)} has {len(words)} fields; "
+            "it needs minute, hour, day of the month, month and day of the week: '0 3 * * *'"
         )
     found = [_values(field, word, name) for field, word in zip(_FIELDS, words, strict=True)]
     minutes, hours, days, months, weekdays = found
@@ -110,40 +114,46 @@ def times_of(text: str, name: str) -> Times:
 
 def _values(field: _Field, word: str, name: str) -> frozenset[int]:
     found: set[int] = set()
-    for part in word.split(","):
+    for part in dict.fromkeys(word.split(",")):
         match = _PART.fullmatch(part)
         if match is None:
-            raise ValueError(f"{field.name} {part!r} is not a value, a range such as 1-5, or a step such as */15")
-        begin, spread_from, spread_to, end, step = match.groups()
+            raise ValueError(f"{field.name} {quoted(part)} is not a value, a range such as 1-5, or a step such as */15")
+        begin, spread_from, spread_to, end, step_text = match.groups()
+        step = None if step_text is None else _parse_integer(step_text)
+        if step == 0:
+            raise ValueError(f"{field.name} {quoted(part)} has a step of 0")
         if begin == "h" or begin.startswith("h("):
             low = field.first if spread_from is None else _number(field, spread_from)
             high = field.spread_to if spread_to is None else _number(field, spread_to)
-            span = min(int(step or 0) or high - low + 1, high - low + 1)
+            span = min(step or high - low + 1, high - low + 1)
             if end is not None or span < 1:
-                raise ValueError(f"{field.name} {part!r} is not a range: write H, H(0-29) or H/15")
+                raise ValueError(f"{field.name} {quoted(part)} is not a range: write H, H(0-29) or H/15")
             first, last = low + crc32(f"{field.name}/{name.lower()}".encode()) % span, high if step else None
         elif begin in ("*", "?"):
             if end is not None:
-                raise ValueError(f"{field.name} {part!r} is not a range: write {field.first}-{end}")
+                raise ValueError(f"{field.name} {quoted(part)} is not a range: write {field.first}-{brief(end)}")
             first, last = field.first, field.end
         else:
             first = _number(field, begin)
             last = _number(field, end) if end is not None else max(first, field.end) if step else None
             if end == "sun":
                 last = 7
-        if step is not None and not int(step):
-            raise ValueError(f"{field.name} {part!r} has a step of 0")
         if last is not None and last < first:
             raise ValueError(
-                f"{field.name} {part!r} goes backwards: write two ranges, {first}-{field.last},{field.first}-{last}"
+                f"{field.name} {quoted(part)} goes backwards: write two ranges, {first}-{field.last},{field.first}-{last}"
             )
-        found.update(range(first, (first if last is None else last) + 1, int(step or 1)))
+        found.update(range(first, (first if last is None else last) + 1, step or 1))
     return frozenset(found)
 
 
+def _parse_integer(digits: str) -> int:
+    """Return the number, cut to nine digits. Any larger value has the same effect, and `int` refuses very long ones."""
+    return int(digits.lstrip("0")[:9] or "0")
+
+
 def _number(field: _Field, text: str) -> int:
-    number = field.names.get(text, int(text) if text.isdecimal() else -1)
+    number = field.names.get(text, _parse_integer(text) if text.isdecimal() else -1)
     if not field.first <= number <= field.last:
         names = f" or {next(iter(field.names))}" if field.names else ""
-        raise ValueError(f"{field.name} {text!r} is not one of {field.first} to {field.last}{names}")
+        raise ValueError(f"{field.name} {quoted(text)} is not one of {field.first} to {field.last}{names}")
     return number

@@ -5,6 +5,9 @@
 
 An unknown name, a missing label or a stray brace is an error that names the placeholder and lists what exists; it never
 becomes an empty text. Branches that are not taken are checked too. Inserted text is not expanded again.
+
+A short template can describe a huge text: each nested `join` multiplies its length. Every expansion therefore draws on a
+`Budget`, which is charged before the work is done. The parser recurses at most `DEPTH_MAX` levels deep.
 """
 
 from __future__ import annotations
@@ -12,9 +15,10 @@ from __future__ import annotations
 import operator
 import re
 from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
 from typing import TypeAlias
 
-from attrs import define, frozen
+from attrs import define, field, frozen
 
 from swarm.model.quote import brief, quoted
 
@@ -37,6 +41,20 @@ DEPTH_MAX = 16
 SHOWN_MAX = 20
 """Existing names that are listed when an unknown one is used."""
 
+STEPS_MAX = 30_000
+"""Steps of one expansion on a node. A step is a placeholder, a token or an escape, and takes a few microseconds."""
+CHARACTERS_PER_STEP = 16
+"""Scanning this many characters between the braces counts as one more step."""
+CHARACTERS_MAX = 4 << 20
+"""Characters that the placeholders of one expansion may read and build. Text outside of placeholders is free.
+
+This is twice what Linux accepts as the arguments and environment of a process, and four times the largest config.
+"""
+
+_UNTIL_CLOSING = re.compile(r"""(?:[^"`}]|"(?:[^"\\]|\\.)*"|`[^`]*`|\}(?!\}))*\}\}""", re.DOTALL)
+"""The alternatives begin with different characters, so a failing match takes linear time."""
+_SPACE = re.compile(r"\s*")
+
 _TOKEN = re.compile(
     r"""\s*(?:(?P<field>(?:\.[A-Za-z_]\w*)+)|(?P<text>"(?:[^"\\]|\\.)*")|(?P<raw>`[^`]*`)"""
     r"""|(?P<word>[A-Za-z_]\w*)|(?P<sign>[()|])|(?P<other>\S+))"""
@@ -49,11 +67,41 @@ class TemplateError(ValueError):
     """A placeholder cannot be expanded. The text names it and lists what exists."""
 
 
-def expand(text: str, values: Mapping[str, Value], tables: Tables = NO_TABLES) -> str:
-    """`text` with its placeholders replaced by their values. Each of the `tables` is a function that takes a name."""
+class TemplateLimitError(TemplateError):
+    """An expansion has exhausted its budget. The message contains no part of the template."""
+
+
+@define
+class Budget:
+    """The work that an expansion may do. All texts of a spec share one budget."""
+
+    steps_max: int = STEPS_MAX
+    characters_max: int = CHARACTERS_MAX
+    steps: int = field(default=0, init=False)
+    characters: int = field(default=0, init=False)
+
+    def charge_steps(self, count: int) -> None:
+        """Account for steps that are about to be taken. Raises `TemplateLimitError` if they exceed the budget."""
+        self.steps += count
+        if self.steps > self.steps_max:
+            raise TemplateLimitError(f"the placeholders are too many or too long: the limit is {self.steps_max} steps")
+
+    def charge_characters(self, count: int) -> None:
+        """Account for a text that is about to be used. Raises `TemplateLimitError` if it exceeds the budget."""
+        self.characters += count
+        if self.characters > self.characters_max:
+            raise TemplateLimitError(f"the placeholders expand to more than {self.characters_max} characters")
+
+
+def expand(text: str, values: Mapping[str, Value], tables: Tables = NO_TABLES, budget: Budget | None = None) -> str:
+    """Return `text` with its placeholders replaced by their values. Each of the `tables` is a function that takes a name.
+
+    Raises `TemplateError`. Without a `budget`, the text gets a default one of its own.
+    """
     if "{{" not in text:
         return text
-    parts = _Parts(list(_parts(text)), values, tables)
+    budget = Budget() if budget is None else budget
+    parts = _Parts(list(_parts(text, budget)), values, tables, budget)
     found = parts.block(0)
     if parts.at < len(parts.parts):
         raise TemplateError(f"{brief(parts.parts[parts.at].text)} belongs to no {{{{if ...}}}}; {_ESCAPE_HINT}")
@@ -81,50 +129,49 @@ class _Token:
     text: str
 
 
-def _parts(text: str) -> Iterator[_Part]:
+def _parts(text: str, budget: Budget) -> Iterator[_Part]:
     position = 0
     while (opening := text.find("{{", position)) >= 0:
-        closing = _closing(text, opening)
+        closing = _find_closing(text, opening, budget)
         placeholder = text[opening : closing + 2]
         literal, body = text[position:opening], placeholder[2:-2]
         position = closing + 2
         if body.startswith(("- ", "-\n")):
             literal, body = literal.rstrip(), body[1:]
-        yield _Part(literal)
+        if literal:
+            yield _Part(literal)
         if body.endswith((" -", "\n-")):
             body = body[:-1]
-            position += len(text[position:]) - len(text[position:].lstrip())
+            space = _SPACE.match(text, position)
+            assert space is not None, "the pattern matches the empty string"
+            position = space.end()
         if (comment := body.strip()).startswith("/*") and comment.endswith("*/"):
             continue
-        tokens = tuple(_tokens(body, placeholder))
+        tokens = tuple(_tokens(body, placeholder, budget))
         if not tokens:
-            raise TemplateError(f"{placeholder} is empty; {_ESCAPE_HINT}")
+            raise TemplateError(f"{brief(placeholder)} is empty; {_ESCAPE_HINT}")
         yield _Part(placeholder, tokens)
     yield _Part(text[position:])
 
 
-def _closing(text: str, opening: int) -> int:
-    """The position of the `}}` that ends the placeholder at `opening`. Braces inside its quotes do not count."""
-    quote = ""
-    position = opening + 2
-    while position < len(text):
-        character = text[position]
-        if quote:
-            if character == "\\" and quote == '"':
-                position += 1
-            elif character == quote:
-                quote = ""
-        elif character in '"`':
-            quote = character
-        elif text.startswith("}}", position):
-            return position
-        position += 1
+def _find_closing(text: str, opening: int, budget: Budget) -> int:
+    """Return the position of the `}}` that ends the placeholder at `opening`. Braces inside its quotes do not count."""
+    budget.charge_steps(1)
+    if text.find("}}", opening + 2) >= 0:
+        # Scan just far enough to exhaust the budget.
+        horizon = min(len(text), opening + (budget.steps_max - budget.steps + 1) * CHARACTERS_PER_STEP)
+        match = _UNTIL_CLOSING.match(text, opening + 2, horizon)
+        end = horizon if match is None else match.end()
+        budget.charge_steps((end - opening) // CHARACTERS_PER_STEP + text.count("\\", opening, end))
+        if match is not None:
+            return end - 2
     raise TemplateError(f"{text[opening : opening + 40]!r} is not closed by }}}}; {_ESCAPE_HINT}")
 
 
-def _tokens(body: str, placeholder: str) -> Iterator[_Token]:
+def _tokens(body: str, placeholder: str, budget: Budget) -> Iterator[_Token]:
     position, end = 0, len(body.rstrip())
     while position < end:
+        budget.charge_steps(1)
         match = _TOKEN.match(body, position)
         assert match is not None and match.lastgroup is not None, "the last alternative takes any character"
         text = match.group(match.lastgroup)
@@ -140,7 +187,8 @@ class _Parts:
 
     parts: list[_Part]
     values: Mapping[str, Value]
-    tables: Tables = NO_TABLES
+    tables: Tables
+    budget: Budget
     at: int = 0
 
     def block(self, depth: int) -> str:
@@ -151,16 +199,16 @@ class _Parts:
             self.at += 1
             if part.keyword:
                 found.append(self._choice(part, part.tokens[1:], depth + 1))
+            elif part.tokens:
+                found.append(_Call(part.text, part.tokens, self.values, self.tables, self.budget).text())
             else:
-                found.append(
-                    _Call(part.text, part.tokens, self.values, self.tables).text() if part.tokens else part.text
-                )
+                found.append(part.text)
         return "".join(found)
 
     def _choice(self, opening: _Part, condition: tuple[_Token, ...], depth: int) -> str:
         if depth > DEPTH_MAX:
             raise TemplateError(f"{brief(opening.text)}: {DEPTH_MAX} choices within each other are allowed")
-        is_so = bool(_Call(opening.text, condition, self.values, self.tables).value())
+        is_so = bool(_Call(opening.text, condition, self.values, self.tables, self.budget).value())
         then, other = self.block(depth), ""
         end = self._next(opening)
         if end.keyword == "else" and len(end.tokens) > 1:
@@ -188,7 +236,8 @@ class _Call:
     placeholder: str
     tokens: tuple[_Token, ...]
     values: Mapping[str, Value]
-    tables: Tables = NO_TABLES
+    tables: Tables
+    budget: Budget
     at: int = 0
 
     def text(self) -> str:
@@ -205,6 +254,12 @@ class _Call:
         if self.at < len(self.tokens):
             raise self._unknown(f": {quoted(self.tokens[self.at].text)} is not understood here")
         return found
+
+    def charge(self, value: Value) -> Value:
+        """Charge the length of a value that was looked up, and return it. Comparing or copying it takes that long."""
+        if isinstance(value, str):
+            self.budget.charge_characters(len(value))
+        return value
 
     def wrong(self, why: str) -> TemplateError:
         return TemplateError(f"{brief(self.placeholder)}{why}")
@@ -246,7 +301,7 @@ class _Call:
         self.at += 1
         match token.kind:
             case "field":
-                return self._field(token.text)
+                return self.charge(self._field(token.text))
             case "raw":
                 return token.text[1:-1]
             case "text":
@@ -277,8 +332,12 @@ class _Call:
 
     def lacking(self, name: str, path: str, where: Mapping[str, Value]) -> TemplateError:
         """The error for a name that is missing in the set at `path`."""
-        there_is = ", ".join(map(brief, sorted(where)[:SHOWN_MAX])) or "none"
-        return self.wrong(f": {SETS.get(path, 'there is no')} {quoted(name)} (there is: {there_is})")
+        return self.wrong(f": {SETS.get(path, 'there is no')} {quoted(name)} (there is: {_list_names(where)})")
+
+
+def _list_names(entries: Mapping[str, Value]) -> str:
+    # Cut before sorting: a spec can cause this error once per argument, and have thousands of labels.
+    return ", ".join(sorted(map(brief, islice(entries, SHOWN_MAX)))) or "none"
 
 
 # --- functions -----------------------------------------------------------------------------------------------------
@@ -288,14 +347,16 @@ def _index(call: _Call, operands: list[Value]) -> Value:
     entries, key = operands[0], operands[1]
     if key not in entries:
         raise call.lacking(key, next((token.text for token in call.tokens if token.kind == "field"), ""), entries)
-    return entries[key]
+    return call.charge(entries[key])
 
 
 def _join(call: _Call, operands: list[Value]) -> Value:
     texts = [operand for operand in operands if isinstance(operand, str)]
     if not texts or len(texts) != len(operands):
         raise call.wrong(': join takes a separator and texts: {{join "-" .Service.Name .Task.Slot}}')
-    return texts[0].join(texts[1:])
+    separator, *items = texts
+    call.budget.charge_characters(sum(map(len, items)) + len(separator) * max(0, len(items) - 1))
+    return separator.join(items)
 
 
 def _entry(table: str) -> Callable[[_Call, list[Value]], Value]:
@@ -306,9 +367,8 @@ def _entry(table: str) -> Callable[[_Call, list[Value]], Value]:
             raise call.wrong(f': {table} takes a name: {{{{{table} "name"}}}}')
         entries, name = call.tables[table], operands[0]
         if name not in entries and table != ENV:
-            there_is = ", ".join(map(brief, sorted(entries)[:SHOWN_MAX])) or "none"
-            raise call.wrong(f": the task gets no {table} {quoted(name)} (there is: {there_is})")
-        return entries.get(name, "")
+            raise call.wrong(f": the task gets no {table} {quoted(name)} (there is: {_list_names(entries)})")
+        return call.charge(entries.get(name, ""))
 
     return looked_up
 

@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.commands.services.flag_values import Flags, listed
+from swarm.model.quote import brief, quoted
 from swarm.model.specs import Dependency, StartCondition
+
+DIGITS_MAX = 18
+"""Digits of a task count that fits into 64 bits."""
 
 
 def with_after(flags: Flags, stored: Sequence[Dependency]) -> tuple[Dependency, ...]:
@@ -24,11 +28,11 @@ def dependency(text: str) -> Dependency:
     known = {str(condition): condition for condition in StartCondition}
     condition = known.get(word.strip().lower() if equals else str(StartCondition.STARTED))
     if not name or condition is None or (colon and condition is not StartCondition.HEALTHY):
-        raise ValueError(f"--after {text}: write NAME, or NAME= with started, healthy, healthy:2 or completed")
+        raise ValueError(f"--after {brief(text)}: write NAME, or NAME= with started, healthy, healthy:2 or completed")
     if "," in name:
-        raise ValueError(f"--after {text}: repeat the flag for each service")
-    if colon and not (number.isdecimal() and int(number)):
-        raise ValueError(f"--after {text}: {number!r} is not a number of healthy tasks")
+        raise ValueError(f"--after {brief(text)}: repeat the flag for each service")
+    if colon and not (number.isdecimal() and len(number) <= DIGITS_MAX and int(number)):
+        raise ValueError(f"--after {brief(text)}: {quoted(number)} is not a number of healthy tasks")
     return Dependency(name, condition, int(number) if colon else 0)
 
 

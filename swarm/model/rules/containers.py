@@ -20,6 +20,8 @@ from swarm.model.states import MountType, NetworkMode
 
 PATH_LENGTH_MAX = 4095
 """The kernel accepts no longer paths."""
+VOLUME_NAME_LENGTH_MAX = 255
+"""A volume is a directory of that name. See `NAME_MAX` in limits.h(0p)."""
 HOSTNAME_LENGTH_MAX = 64
 """See `HOST_NAME_MAX` in limits.h(0p)."""
 OOM_SCORE_MAX = 1_000
@@ -197,6 +199,8 @@ def _tmpfs(mount: Mount) -> Iterator[str]:
 
 def volume_name_problem(name: str) -> str:
     """Why no engine takes the name for a volume of its own; empty if it does."""
+    if len(name) > VOLUME_NAME_LENGTH_MAX:
+        return f"volume name {quoted(name)} has {len(name)} characters; {VOLUME_NAME_LENGTH_MAX} are allowed"
     allowed = "two or more letters, digits, '_', '.' and '-', beginning with a letter or digit"
     return "" if _VOLUME.match(name) else f"{quoted(name)} is not the name of a volume: use {allowed}"
 

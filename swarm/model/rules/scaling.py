@@ -7,6 +7,7 @@ from math import isfinite
 from urllib.parse import urlsplit
 
 from swarm.model.quote import quoted
+from swarm.model.rules.limits import TASKS_MAX
 from swarm.model.specs import GenericSpec, Measure, Replicated, ScaleMetric, ServiceSpec
 from swarm.model.specs.autoscale import SHARES
 from swarm.model.states import UpdateOrder
@@ -25,7 +26,9 @@ def scaling_problems(spec: ServiceSpec) -> Iterator[str]:
     low, high = rules.replicas_min, rules.replicas_max
     if not 1 <= low <= high:
         yield f"autoscale is {low}..{high}; write two numbers from 1 on, the smaller one first, as in 2..10"
-    elif not low <= spec.mode.replicas <= high:
+    elif high > TASKS_MAX:
+        yield f"autoscale is {low}..{high}; a service may have at most {TASKS_MAX} replicas"
+    if 1 <= low <= high and not low <= spec.mode.replicas <= high:
         yield (
             f"replicas is {spec.mode.replicas}, and the service scales by itself between {low} and {high}: choose a number "
             "within, or other bounds (--autoscale MIN..MAX, or off)"

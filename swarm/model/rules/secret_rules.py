@@ -31,6 +31,8 @@ _DRIVER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._:/-]{0,254}\Z")
 def file_problems(kind: FileKind, name: str, data: bytes, driver: str = "") -> list[str]:
     """All problems of a new version of a secret or config; empty if it is valid."""
     wrong = [*_name(kind, name)]
+    if len(name) > FILE_NAME_LENGTH_MAX:
+        name = brief(name)
     if driver and kind is not FileKind.SECRET:
         wrong.append(f"{kind.value} {name} cannot have a driver; secrets can")
     elif driver and (not _DRIVER.match(driver) or ".." in driver):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from difflib import get_close_matches
+from functools import cache
 from itertools import chain, islice
 from signal import Signals
 from zoneinfo import ZoneInfo, available_timezones
@@ -18,8 +19,9 @@ from swarm.model.constraints import ConstraintError, key_problem, parse
 from swarm.model.crontab import times_of
 from swarm.model.image import image_problem
 from swarm.model.labels import STOP_DELAY_LABEL, stop_delay_s
-from swarm.model.quote import quoted
+from swarm.model.quote import brief, quoted
 from swarm.model.rules.containers import engine_problems, log_problems
+from swarm.model.rules.limits import TASKS_MAX as TASKS_MAX
 from swarm.model.rules.limits import length_problems
 from swarm.model.rules.network_rules import is_address, network_use_problems, resolver_problems
 from swarm.model.rules.scaling import at_most_one_problems, scaling_problems
@@ -50,11 +52,8 @@ MEMORY_MIN_BYTES = 4 << 20
 CONTAINER_MEMORY_MIN_BYTES = 6 << 20
 """For limits: engines refuse less."""
 COUNT_MAX = (1 << 63) - 1
-TASKS_MAX = 1_000_000
-"""Tasks of one service: some 1 GB of records, the most that a cluster is built for.
-
-It keeps a mistyped number from filling the managers' memory.
-"""
+TIME_ZONE_LENGTH_MAX = 64
+"""The longest name in the tz database has 32 characters."""
 PORT_MAX = 65_535
 DATA_PATH_PORT_MIN, DATA_PATH_PORT_MAX = 1_024, 49_151
 """The kernel uses higher ports for outgoing connections."""
@@ -85,14 +84,25 @@ def name_problem(name: str, what: str = "service") -> str | None:
     return None
 
 
-def problems(spec: ServiceSpec) -> list[str]:
-    """The first `PROBLEMS_MAX` problems of a spec, in the order of its fields; empty if it is valid."""
-    if too_long := list(length_problems(spec)):
+def problems(spec: ServiceSpec, former: ServiceSpec | None = None) -> list[str]:
+    """Return the first `PROBLEMS_MAX` problems of a spec, in the order of its fields; an empty list if it is valid.
+
+    Problems that the stored spec `former` has too are left out: an earlier release accepted them, and the service must
+    remain changeable.
+    """
+    if too_long := list(length_problems(spec, former)):
         return too_long
-    own = (_service(spec), _task(spec.task), _update_configs(spec), _ports(spec))
-    found = chain(*own, order_problems(spec), schedule_problems(spec))
+    found = _find_problems(spec)
+    if former is not None:
+        list_known = cache(lambda: set(_find_problems(former)))
+        found = (problem for problem in found if problem not in list_known())
     shown = list(islice(found, PROBLEMS_MAX))
     return [*shown, "and more"] if next(found, None) is not None else shown
+
+
+def _find_problems(spec: ServiceSpec) -> Iterator[str]:
+    own = (_service(spec), _task(spec.task), _update_configs(spec), _ports(spec))
+    return chain(*own, order_problems(spec), schedule_problems(spec))
 
 
 def settings_problems(settings: ClusterSettings) -> list[str]:
@@ -283,7 +293,7 @@ def _ports(spec: ServiceSpec) -> Iterator[str]:
             yield f"{text}; add mode=host to open it on the nodes with a task"
         key = (port.protocol.value, port.published)
         others = seen.setdefault(key, set())
-        if port.published and others and (port.address in others or "" in (port.address, *others)):
+        if port.published and others and (not port.address or port.address in others or "" in others):
             yield f"published port {port.published}/{port.protocol.value} is used twice"
         others.add(port.address)
         if port.address and not is_address(port.address):
@@ -297,10 +307,12 @@ def order_problems(spec: ServiceSpec) -> Iterator[str]:
         name = needed.service.casefold()
         if not name:
             yield "a service comes after one without a name: write --after NAME"
+        elif len(needed.service) > NAME_LENGTH_MAX:
+            yield f"--after {quoted(needed.service)}: the name of a service has at most {NAME_LENGTH_MAX} characters"
         elif name == spec.name.casefold():
             yield f"service {spec.name} cannot come after itself"
         elif name in seen:
-            yield f"service {spec.name} comes after {quoted(needed.service)} twice: give one condition"
+            yield f"service {brief(spec.name)} comes after {quoted(needed.service)} twice: give one condition"
         seen.add(name)
         if needed.healthy and needed.condition is not StartCondition.HEALTHY:
             yield f"{quoted(needed.service)}: a number goes with the condition healthy only"
@@ -316,7 +328,7 @@ def schedule_problems(spec: ServiceSpec) -> Iterator[str]:
         yield "a schedule is for jobs: use mode replicated-job or global-job"
     try:
         if not times_of(schedule.times, spec.name).is_ever:
-            yield f"schedule {schedule.times!r} never comes: none of its months has that day"
+            yield f"schedule {quoted(schedule.times)} never comes: none of its months has that day"
     except ValueError as error:
         yield f"schedule {error}"
     if why := zone_problem(schedule.time_zone):
@@ -327,9 +339,17 @@ def schedule_problems(spec: ServiceSpec) -> Iterator[str]:
 
 def zone_problem(name: str) -> str:
     """Why this is no time zone; empty if it is one."""
+    if len(name) > TIME_ZONE_LENGTH_MAX:  # `ZoneInfo` recurses once for each slash
+        return f"time zone {quoted(name)} is not in the tz database: write Europe/Berlin"
     try:
         ZoneInfo(name)
         return ""
     except (OSError, ValueError, KeyError):
-        near = get_close_matches(name.title(), available_timezones(), 1)
+        near = get_close_matches(name.title(), _list_time_zones(), 1)
         return f"time zone {quoted(name)} is not in the tz database: write {near[0] if near else 'Europe/Berlin'}"
+
+
+@cache
+def _list_time_zones() -> set[str]:
+    """Return the names in the tz database. Listing them opens some 600 files."""
+    return available_timezones()

@@ -7,9 +7,11 @@ says for which file.
 
 from __future__ import annotations
 
+import trio
+
 from swarm.actors.agent.session import SessionUp
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
-from swarm.executors.template import expand_file
+from swarm.executors.template import expand_files
 from swarm.model.ids import TaskId
 from swarm.model.specs import FileUse, ServiceSpec
 from swarm.ports.storage.task_files import TaskFiles, TaskFilesFailed
@@ -46,10 +48,12 @@ class FileKeeper:
             if not await self._files.are_placed(workload.files_dir):
                 found = {use: await self._fetch(workload.task_id, use) for use in task.files}
                 contents = {use: file.data for use, file in found.items()}
-                files = {
-                    use.place(task.runtime): expand_file(workload, use, contents) if file.template else file.data
-                    for use, file in found.items()
-                }
+                files = {use.place(task.runtime): data for use, data in contents.items()}
+                templates = [use for use, file in found.items() if file.template]
+                for index, (use, data) in enumerate(expand_files(workload, templates, contents), 1):
+                    files[use.place(task.runtime)] = data
+                    if index < len(templates):
+                        await trio.lowlevel.checkpoint()  # each file has its own budget, so let other work run
                 await self._files.place(workload.files_dir, files)
         except TaskFilesFailed as error:
             raise ExecutorError(error.text) from None

@@ -51,6 +51,8 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 
 MESSAGE_MAX = 200
 """Characters that an author says about a change."""
+CYCLE_NAMES_MAX = 12
+"""Services of a dependency cycle that an error lists."""
 
 
 def check_spec(view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = None) -> tuple[str, ...]:
@@ -59,11 +61,11 @@ def check_spec(view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = 
     What was wrong with the `former` spec already, which an earlier version let in, does not keep the service from being
     changed.
     """
-    known = () if former is None else problems(former)
-    wrong = [problem for problem in problems(spec) if problem not in known]
+    if too_long := list(length_problems(spec, former)):
+        raise SwarmError(ErrorCode.INVALID, "; ".join(too_long))
+    wrong = problems(spec, former)
     try:
-        if not any(length_problems(spec)):
-            template.check(spec)
+        template.check(spec, former)
     except ValueError as error:
         wrong.append(str(error))
     if wrong:
@@ -268,6 +270,8 @@ def start_run(view: StoreView, who: str, author: NodeId, now: Instant) -> tuple[
 def check_circle(view: StoreView, spec: ServiceSpec) -> None:
     """Refuse a service that would wait for itself through others."""
     if names := circle_with(view, spec):
+        if len(names) > CYCLE_NAMES_MAX:
+            names = [*names[: CYCLE_NAMES_MAX - 2], f"{len(names) - CYCLE_NAMES_MAX + 1} more", names[-1]]
         text = " after ".join(names)
         raise SwarmError(ErrorCode.INVALID, f"these services would wait for each other for good: {text}")
 
