@@ -11,13 +11,13 @@ import ctypes
 import errno
 import fcntl
 import os
-import shutil
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 
 from attrs import frozen
 
 from swarm.model.ids import Instant
+from swarm.ports.storage.directory_stack import remove_entry
 
 _PUNCH_KEEPING_SIZE = 0x03
 """FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE (fallocate(2)); Python has no name for them."""
@@ -244,11 +244,7 @@ def remove_empty_directory(path: str) -> bool:
 
 def remove_tree(path: str) -> None:
     """Remove a directory and everything in it. Succeeds if it does not exist."""
-    try:
-        shutil.rmtree(path)
-    except FileNotFoundError:
-        if os.path.lexists(path):
-            shutil.rmtree(path)
+    remove_entry(path)
 
 
 def truncate(path: str, size: int) -> None:

@@ -15,7 +15,6 @@ from __future__ import annotations
 import errno
 import logging
 import os
-import shutil
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -26,6 +25,7 @@ import trio
 
 from swarm.model.ids import NodeId, TaskId
 from swarm.ports import threads
+from swarm.ports.storage.directory_stack import remove_entry
 from swarm.ports.storage.disk import write_new
 from swarm.runtime.errors import ErrorCode, SwarmError
 
@@ -156,7 +156,7 @@ class DiskTaskFiles:
         for home in tuple(self._homes()):
             for directory in (home / task_id, home / (task_id + UNFINISHED)):
                 if directory.is_dir():
-                    shutil.rmtree(directory)
+                    remove_entry(directory)
             if not any(home.iterdir()):
                 home.rmdir()
 
@@ -220,7 +220,7 @@ def _write(directory: Path, files: Mapping[str, bytes]) -> None:
     _make_own(home.parent)
     _make_own(home)
     if unfinished.is_dir():
-        shutil.rmtree(unfinished)
+        remove_entry(unfinished)
     _leave_room(home, sum(map(len, files.values())))
     try:
         unfinished.mkdir(mode=DIRECTORY_MODE)
@@ -228,7 +228,8 @@ def _write(directory: Path, files: Mapping[str, bytes]) -> None:
             _write_file(unfinished, place, data)
         unfinished.rename(directory)
     except OSError:
-        shutil.rmtree(unfinished, ignore_errors=True)
+        with suppress(OSError):
+            remove_entry(unfinished)
         raise
 
 

@@ -32,6 +32,7 @@ from attrs import define, field, frozen
 from xxhash import xxh3_128_digest as digest_of
 
 from swarm.ports.storage import tree_files
+from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, shorten_path
 from swarm.ports.storage.tree_files import Found, walk
 
 BLOCK_BYTES = 8 << 10
@@ -60,6 +61,16 @@ class NoRoom(CopyBroken):
         super().__init__("there is no room for the data")
         self.size_bytes = size_bytes
         """What the files take on the sender's disk."""
+
+
+class PathTooLong(CopyBroken):
+    """A path in the volume does not fit into PATH_MAX on the receiver."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            f"the path {shorten_path(name)!r} is too long to copy: together with the volume's directory, a path may have "
+            f"{PATH_BYTES_MAX} bytes; shorten or remove it"
+        )
 
 
 def refusal(size_bytes: int) -> bytes:
@@ -149,6 +160,10 @@ class _Pass:
         if stat.S_ISLNK(info.st_mode):
             self.out += _line(about | {"link": _encoded(os.readlink("", dir_fd=found.descriptor))})
         elif stat.S_ISDIR(info.st_mode):
+            # Normally the receiver refuses such a path, since only its errors reach the user. A snapshot is spooled before any
+            # receiver sees it, and would grow quadratically with the depth.
+            if self._is_moment and len(found.name) > PATH_BYTES_MAX:
+                raise PathTooLong(found.name)
             self.out += _line(about)
         elif stat.S_ISREG(info.st_mode):
             first = self._firsts.setdefault((info.st_dev, info.st_ino), found.name) if info.st_nlink > 1 else found.name

@@ -9,13 +9,14 @@ import os
 import shutil
 import stat
 from collections.abc import Generator, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO
 
 from attrs import frozen
 
 from swarm.ports.storage import disk
+from swarm.ports.storage.directory_stack import DirectoryStack, remove_entry
 
 _FICLONE = 0x40049409
 """ioctl_ficlone(2); Python has no name for it."""
@@ -45,35 +46,34 @@ class Found:
 
 def walk(root: Path) -> Generator[Found, None, None]:
     """A directory comes before what is in it. What vanishes meanwhile is left out. Only the root may be reached by a link."""
-    held: list[tuple[str, int, Iterator[str]]] = []
-    name, descriptor = ".", os.open(root, os.O_PATH | os.O_DIRECTORY)
-    try:
-        while True:
-            inner: list[str] = []
-            held.append(("" if name == "." else f"{name}/", descriptor, iter(inner)))
-            found = Found(name, os.fstat(descriptor), descriptor)
+    # For each level: the length of its prefix in `name`, and its remaining entries. Storing the prefixes themselves would take
+    # memory quadratic in the depth.
+    levels: list[tuple[int, Iterator[str]]] = []
+    name: str | None = "."
+    with closing(DirectoryStack(root)) as stack:
+        while name is not None:
+            found = Found(name, os.fstat(stack.descriptor), stack.descriptor)
             yield found
+            entries: list[str] = []
             if stat.S_ISDIR(found.info.st_mode):
                 with suppress(FileNotFoundError):
-                    inner += sorted(os.listdir(found.place))
-            following = _next(held)
-            if following is None:
-                return
-            name, descriptor = following
-    finally:
-        for _, descriptor, _ in held:
-            os.close(descriptor)
+                    entries = sorted(os.listdir(found.place))
+            levels.append((len(name) + 1 if levels else 0, iter(entries)))
+            name = _open_next(stack, levels, name)
 
 
-def _next(held: list[tuple[str, int, Iterator[str]]]) -> tuple[str, int] | None:
-    """Open what comes next in the innermost directory that has more, and close those that have not."""
-    while held:
-        prefix, folder, names = held[-1]
+def _open_next(stack: DirectoryStack, levels: list[tuple[int, Iterator[str]]], previous: str) -> str | None:
+    """Move to the next entry of the innermost directory that has one. Return its path, or None at the end of the tree."""
+    while True:
+        prefix_length, names = levels[-1]
         for name in names:
             with suppress(FileNotFoundError):
-                return prefix + name, os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)
-        os.close(held.pop()[1])
-    return None
+                stack.enter(name, os.O_PATH | os.O_NOFOLLOW)
+                return f"{previous}/"[:prefix_length] + name
+        levels.pop()
+        if not levels:
+            return None
+        stack.leave()
 
 
 def clone(opened: IO[bytes], folder: Path) -> IO[bytes] | None:
@@ -126,7 +126,38 @@ def sync(path: Path) -> None:
 
 def link_tree(source: Path, target: Path) -> None:
     """Make a directory with the same files as another one, each with one more name. Only a `Receiver` may change it."""
-    shutil.copytree(source, target, symlinks=True, copy_function=os.link)
+    pending = [os.listdir(source)]  # for each level, the entries that are still to be linked
+    target.mkdir()
+    with closing(DirectoryStack(source)) as old, closing(DirectoryStack(target)) as new:
+        while old.names or pending[0]:
+            if pending[-1]:
+                name = pending[-1].pop()
+                with new.naming_errors(name):
+                    if _link_entry(f"{old.path}/{name}", f"{new.path}/{name}"):
+                        pending.append(os.listdir(f"{old.path}/{name}"))
+                        old.enter(name)
+                        new.enter(name)
+            else:
+                # A directory gets its metadata last: new entries change its time, and its mode may forbid them.
+                pending.pop()
+                old.leave()
+                name = new.leave()
+                with new.naming_errors(name):
+                    shutil.copystat(f"{old.path}/{name}", f"{new.path}/{name}")
+    shutil.copystat(source, target)
+
+
+def _link_entry(source: str, target: str) -> bool:
+    """Hard-link a file, duplicate a symbolic link, or create an empty directory. Return whether it is a directory."""
+    mode = os.lstat(source).st_mode
+    if stat.S_ISDIR(mode):
+        os.mkdir(target)
+    elif stat.S_ISLNK(mode):
+        os.symlink(os.readlink(source), target)
+        shutil.copystat(source, target, follow_symlinks=False)
+    else:
+        os.link(source, target)
+    return stat.S_ISDIR(mode)
 
 
 def empty(root: Path) -> None:
@@ -146,10 +177,7 @@ def resolved(root: Path) -> Path:
 
 def remove(path: Path) -> None:
     """Delete whatever has this name."""
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink(missing_ok=True)
+    remove_entry(path)
 
 
 def attributes(path: Path | str, *, follow: bool) -> dict[str, str]:

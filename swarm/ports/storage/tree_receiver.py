@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import stat
@@ -11,7 +12,7 @@ from typing import IO, Any
 from attrs import define, field
 
 from swarm.ports.storage import disk, tree_files
-from swarm.ports.storage.tree_copy import CopyBroken, NoRoom
+from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, PathTooLong
 from swarm.ports.storage.tree_files import remove, walk
 
 LINE_BYTES_MAX = 1 << 20
@@ -86,7 +87,12 @@ class Receiver:
         elif "at" in entry:
             self._block = entry
         elif "name" in entry:
-            self._make(entry)
+            try:
+                self._make(entry)
+            except OSError as error:
+                if error.errno == errno.ENAMETOOLONG:
+                    raise PathTooLong(_name(entry["name"])) from None
+                raise
         elif "size" in entry:
             assert self._file is not None, "its blocks came before"
             if os.fstat(self._file.fileno()).st_size != entry["size"]:
@@ -163,7 +169,13 @@ class Receiver:
         """Remove what is no longer there, and set owners, modes and times, directories last."""
         if "." not in self._named:
             raise CopyBroken("the copy ended early")
-        for name in reversed([found.name for found in walk(self.root) if found.name not in self._named]):
+        # Only the top of each obsolete subtree is listed: the paths below it may be too long to use.
+        obsolete = [
+            found.name
+            for found in walk(self.root)
+            if found.name not in self._named and (os.path.dirname(found.name) or ".") in self._named
+        ]
+        for name in obsolete:
             self._clear(self.root / name)
         for name, entry in reversed(self._named.items()):
             path = self.root / name

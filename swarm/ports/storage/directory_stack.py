@@ -1,0 +1,125 @@
+"""Traverses directory trees of any depth by descriptor, without recursion and without following symbolic links.
+
+Tasks control the depth of their volumes and working directories. `shutil.rmtree`, `shutil.copytree` and `os.walk` recurse, paths
+end at PATH_MAX, and one descriptor per level exhausts the process's limit. So, like fts(3), this closes the descriptors of deep
+ancestors, returns to them through `..`, and verifies that it has arrived at the same inode.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+PATH_BYTES_MAX = 4095
+"""PATH_MAX without the terminating NUL."""
+OPEN_LEVELS_MAX = 128
+"""The number of outer levels that always stay open. Renames during a traversal cannot disturb it within these levels."""
+_SHOWN_PATH_LENGTH_MAX = 240
+_DIRECTORY_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
+
+
+class DirectoryStack:
+    """The chain of directories from a root to the current position. Only the path of the root may contain symbolic links."""
+
+    def __init__(self, root: str | os.PathLike[str]) -> None:
+        self._root = os.fspath(root)
+        self._levels: list[int | os.stat_result] = [os.open(root, os.O_PATH | os.O_DIRECTORY)]
+        """For each level, its descriptor, or its identity if the descriptor is closed. The last level is always open."""
+        self.names: list[str] = []
+        """The components of the current position, relative to the root."""
+
+    @property
+    def descriptor(self) -> int:
+        """The `O_PATH` descriptor of the current position."""
+        current = self._levels[-1]
+        assert isinstance(current, int), "the last level is open"
+        return current
+
+    @property
+    def path(self) -> str:
+        """A short path to the current position, for functions that take no descriptor."""
+        return f"/proc/self/fd/{self.descriptor}"
+
+    def enter(self, name: str, flags: int = _DIRECTORY_FLAGS) -> None:
+        """Descend to an entry. With the default flags, raises `NotADirectoryError` for a symbolic link."""
+        self._levels.append(os.open(name, flags, dir_fd=self.descriptor))
+        self.names.append(name)
+        # The parent stays open: the new level may be a file or lack search permission, so its `..` may be unusable.
+        grandparent = len(self._levels) - 3
+        if grandparent >= OPEN_LEVELS_MAX and isinstance(descriptor := self._levels[grandparent], int):
+            self._levels[grandparent] = os.fstat(descriptor)
+            os.close(descriptor)
+
+    def leave(self) -> str:
+        """Ascend one level, and return the name of the level that was left."""
+        if not isinstance(expected := self._levels[-2], int):
+            parent = os.open("..", _DIRECTORY_FLAGS, dir_fd=self.descriptor)
+            if not os.path.samestat(os.fstat(parent), expected):
+                os.close(parent)
+                raise OSError(errno.ESTALE, "the directory was moved while it was in use", self._describe())
+            self._levels[-2] = parent
+        os.close(self.descriptor)
+        self._levels.pop()
+        return self.names.pop()
+
+    def close(self) -> None:
+        """Close all descriptors."""
+        while self._levels:
+            if isinstance(level := self._levels.pop(), int):
+                os.close(level)
+
+    @contextmanager
+    def naming_errors(self, name: str = "") -> Iterator[None]:
+        """Make an `OSError` in the block name the entry's path from the root, instead of a descriptor or a bare name."""
+        try:
+            yield
+        except OSError as error:
+            if error.errno is None:
+                raise
+            raise OSError(error.errno, error.strerror, self._describe(name)) from None
+
+    def _describe(self, name: str = "") -> str:
+        return shorten_path(os.path.join(self._root, "/".join(filter(None, (*self.names, name)))))
+
+
+def shorten_path(path: str) -> str:
+    """Return a path for an error message. A long one loses its middle."""
+    half = _SHOWN_PATH_LENGTH_MAX // 2
+    return path if len(path) <= _SHOWN_PATH_LENGTH_MAX else f"{path[:half]}...{path[-half:]}"
+
+
+def remove_entry(path: str | os.PathLike[str]) -> None:
+    """Remove a file, a symbolic link or a directory tree. Entries that are already gone are no error."""
+    parent, name = os.path.split(os.fspath(path).rstrip("/"))
+    if name in ("", ".", ".."):
+        raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), os.fspath(path))
+    try:
+        stack = DirectoryStack(parent or ".")
+    except FileNotFoundError:
+        return
+    try:
+        pending = [[name]]  # for each level, the entries that are still to be removed
+        while stack.names or pending[0]:
+            if pending[-1]:
+                name = pending[-1].pop()
+                with stack.naming_errors(name), suppress(FileNotFoundError):
+                    _unlink_or_enter(stack, name, pending)
+            else:
+                pending.pop()
+                name = stack.leave()
+                with stack.naming_errors(name), suppress(FileNotFoundError):
+                    os.rmdir(name, dir_fd=stack.descriptor)
+    finally:
+        stack.close()
+
+
+def _unlink_or_enter(stack: DirectoryStack, name: str, pending: list[list[str]]) -> None:
+    try:
+        stack.enter(name)
+    except NotADirectoryError:
+        os.unlink(name, dir_fd=stack.descriptor)
+    else:
+        pending.append([])  # first, so that the levels still match if the directory vanishes now
+        pending[-1] += os.listdir(stack.path)
