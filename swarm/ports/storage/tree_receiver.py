@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import json
 import os
 import stat
 from pathlib import Path
@@ -13,6 +12,7 @@ from attrs import define, field
 
 from swarm.ports.storage import disk, tree_files
 from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, PathTooLong
+from swarm.ports.storage.tree_entries import MalformedEntry, decode_path, parse_entry
 from swarm.ports.storage.tree_files import remove, walk
 
 LINE_BYTES_MAX = 1 << 20
@@ -65,7 +65,7 @@ class Receiver:
                 if len(self._rest) - at > LINE_BYTES_MAX:
                     raise CopyBroken("a line is too long")
                 break
-            self._take(json.loads(self._rest[at:end]))
+            self._take(parse_entry(self._rest[at:end], is_first=not self._next))
             at = end + 1
         del self._rest[:at]
 
@@ -84,14 +84,17 @@ class Receiver:
             self._next, self.number = entry["number"], 0
             if not entry["base"]:
                 tree_files.empty(self.root)
+        elif self._file is None and ("at" in entry or ("size" in entry and "name" not in entry)):
+            raise MalformedEntry("it has content that belongs to no file")
         elif "at" in entry:
             self._block = entry
         elif "name" in entry:
+            self.close()
             try:
                 self._make(entry)
             except OSError as error:
                 if error.errno == errno.ENAMETOOLONG:
-                    raise PathTooLong(_name(entry["name"])) from None
+                    raise PathTooLong(decode_path(entry["name"])) from None
                 raise
         elif "size" in entry:
             assert self._file is not None, "its blocks came before"
@@ -104,28 +107,30 @@ class Receiver:
 
     def _make(self, entry: dict[str, Any]) -> None:
         """Make a file, directory or link, or change it."""
-        name = _name(entry["name"])
+        name = decode_path(entry["name"])
         parent = self._named.get(os.path.dirname(name) or ".", {})
-        is_inside = stat.S_ISDIR(parent.get("mode", 0)) and "link" not in parent and os.path.basename(name) != ".."
-        if name in self._named or not (is_inside or name == "."):
+        # A second spelling of a name, such as `a/`, could replace a directory with a link after it has passed this check.
+        is_canonical = not {"", ".", ".."} & set(name.split("/"))
+        is_inside = is_canonical and _is_directory(parent)
+        if name in self._named or not (is_inside or (name == "." and _is_directory(entry))):
             raise CopyBroken("a name leads out of the copy")  # also one below a link
         path, self._named[name] = self.root / name, entry
-        if stat.S_ISDIR(entry["mode"]) and "size" not in entry:
+        if _is_directory(entry):
             if not path.is_dir() or path.is_symlink():
                 self._clear(path)
                 path.mkdir()
         elif "link" in entry:
-            if not path.is_symlink() or os.readlink(path) != _name(entry["link"]):
+            if not path.is_symlink() or os.readlink(path) != decode_path(entry["link"]):
                 self._clear(path)
-                os.symlink(_name(entry["link"]), path)
+                os.symlink(decode_path(entry["link"]), path)
         elif "twin" in entry:
-            self._link(_name(entry["twin"]), path)
+            self._link(decode_path(entry["twin"]), path)
         elif entry.get("same"):
             if not path.is_file():
                 raise CopyBroken("a file is missing that was there")
         else:
             if "was" in entry:
-                self._rename(_name(entry["was"]), path)
+                self._rename(decode_path(entry["was"]), path)
             if path.is_symlink() or not path.is_file():
                 self._clear(path)
             elif path.stat().st_nlink > 1:  # an earlier copy has it, too, or another name
@@ -155,7 +160,8 @@ class Receiver:
     def _rename(self, former: str, path: Path) -> None:
         """Give a file of the last pass its new name."""
         place = self.root / former
-        if not place.parent.resolve().is_relative_to(self.root):
+        # `is_dir` comes first because `resolve` recurses on chains of links, and raises `RuntimeError` for a loop.
+        if place.parent.is_dir() and not place.parent.resolve().is_relative_to(self.root):
             raise CopyBroken("a name leads out of the copy")
         if former in self._named or not place.is_file():
             raise CopyBroken("a file is missing that was there")
@@ -199,6 +205,5 @@ class Receiver:
                 tree_files.sync(path)
 
 
-def _name(encoded: str) -> str:
-    """A path as it is, not as it travels."""
-    return os.fsdecode(bytes.fromhex(encoded))
+def _is_directory(entry: dict[str, Any]) -> bool:
+    return stat.S_ISDIR(entry.get("mode", 0)) and "size" not in entry and "link" not in entry

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import io
+import json
 import mmap
 import os
 import random
 import shutil
 import stat
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import IO
@@ -442,3 +443,46 @@ def test_whatever_becomes_of_names_each_copy_is_equal_and_the_one_before_stays(
         assert receiver.is_whole and parts.count(b"") == is_beside
         assert content(receiver.root) == content(sender.root) and twins(receiver.root) == twins(sender.root)
         assert not is_beside or content(earlier) == before
+
+
+def encode_entry(name: str, mode: int = stat.S_IFDIR | 0o700, **more: object) -> bytes:
+    entry = {"name": name.encode().hex(), "mode": mode, "owner": [0, 0], "time": 0, "more": {}}
+    return json.dumps(entry | more).encode() + b"\n"
+
+
+@pytest.mark.parametrize("alias", ["a/", "a/.", "./a", ""])
+def test_second_spelling_of_a_directory_cannot_replace_it_with_a_link(
+    alias: str, pair: tuple[Sender, Receiver], tmp_path: Path
+) -> None:
+    (tmp_path / "outside").mkdir()
+    link = encode_entry(alias, stat.S_IFLNK, link=os.fsencode(tmp_path / "outside").hex())
+    start = b'{"base":0,"number":1}\n' + encode_entry(".") + encode_entry("a")
+    with pytest.raises(CopyBroken, match="leads out"):
+        pair[1].write(start + link + encode_entry("a/x" if alias else "x"))
+    assert not os.listdir(tmp_path / "outside")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"\xff\n",
+        b"[]\n",
+        b"[" * 20_000 + b"\n",
+        b"{}\n",
+        b'{"name":"61"}\n',
+        b'{"size":1}\n',
+        b'{"at":0,"bytes":1}\nx',
+        encode_entry("f", stat.S_IFREG),
+        encode_entry("f", stat.S_IFREG, size=1 << 70),
+        encode_entry("f", stat.S_IFREG, size=1) + b'{"at":0,"bytes":-20}\n',
+        encode_entry("f", stat.S_IFREG, size=1) + b'{"at":0,"bytes":1000000000000}\n',
+        encode_entry("a\0"),
+        encode_entry("a", owner=[0]),
+        encode_entry("a", more={"user.a": "!A"}),
+        encode_entry("a", stat.S_IFLNK, link="zz"),
+    ],
+    ids=lambda line: repr(line[-30:]),
+)
+def test_malformed_entry_breaks_the_copy(line: bytes, pair: tuple[Sender, Receiver]) -> None:
+    with closing(pair[1]), pytest.raises(CopyBroken, match="malformed"):
+        pair[1].write(b'{"base":0,"number":1}\n' + encode_entry(".") + line)
