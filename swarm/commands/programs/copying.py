@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import io
 import os
+import re
+import stat
 import sys
 import tarfile
 from collections.abc import Iterator
@@ -18,13 +20,17 @@ from typing import IO, cast
 from attrs import frozen
 
 from swarm.commands.context import Context, ExitCode, fail, stop, usage
+from swarm.commands.streams import note
 from swarm.executors.programs import Copy, FileStat
+from swarm.ports.storage import tar_archives
+from swarm.ports.storage.directory_stack import shorten_path
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.programs import FindFile, ProgramInput, Wanted
 from swarm.wire.program_client import ProgramClient
 
 PART_BYTES = 64 * 1024
 ARCHIVE = "-"
+_DESCRIPTOR_PATH = re.compile(r"/dev/std(in|out|err)|/(dev|proc/self)/fd/\d+")
 
 
 @frozen
@@ -64,7 +70,7 @@ def run(context: Context, source: str, target: str, *, keeps_owners: bool) -> No
     except SwarmError as error:
         fail(error)
     except OSError as error:
-        stop(f"{error.strerror}: {error.filename}" if error.filename else str(error))
+        stop(f"{error.strerror}: {shorten_path(str(error.filename))}" if error.filename else str(error))
     except tarfile.TarError as error:
         stop(str(error))
 
@@ -88,44 +94,35 @@ def _fetch(context: Context, source: Place, target: str) -> None:
                 stop(f"there is no directory {into}")
         elif source.is_content:
             name = "."
-        with tarfile.open(fileobj=cast(IO[bytes], output), mode="r|") as archive:
-            unpack(archive, into, name)
+        with tar_archives.open_stream(cast(IO[bytes], output)) as archive:
+            if _is_stream(target):
+                tar_archives.write_content(archive, target)
+            else:
+                unpack(archive, into, name)
         while output.read(PART_BYTES):
             pass  # what fills the archive's last block, then the exit code
 
 
-def unpack(archive: tarfile.TarFile, into: str, name: str) -> None:
-    """Write the files of an archive to the directory `into`. Its first part becomes `name`, unless that is empty.
+def _is_stream(target: str) -> bool:
+    """Return whether the user named a device, a FIFO or a descriptor, which must be written to and not replaced.
 
-    A task's archive may be hostile: nothing is written outside, and not through a link that it brings along, since these are made
-    last.
+    No archive can create these. Any other symbolic link may come from an earlier copy, and is not followed.
     """
-    links: list[tarfile.TarInfo] = []
-    for member in archive:
-        member.name = renamed(member.name, name)
-        if member.islnk():
-            member.linkname = renamed(member.linkname, name)
-        if member.issym():
-            links.append(member)
-        elif member.isreg() or member.isdir() or member.islnk():
-            _extract(archive, member, into)
-        else:
-            sys.stderr.write(f"left out, since it is no file: {member.name!r}\\n")
-    for link in links:
-        _extract(archive, link, into)
+    if not os.path.lexists(target) or os.path.isdir(target):
+        return False
+    is_special = stat.S_IFMT(os.lstat(target).st_mode) not in (stat.S_IFREG, stat.S_IFLNK)
+    return is_special or _DESCRIPTOR_PATH.fullmatch(os.path.abspath(target)) is not None
 
 
-def renamed(path: str, name: str) -> str:
-    """The path with another first part. Raises `TarError` for one that leads outside."""
-    parts = [part for part in path.split("/") if part not in ("", ".")]
-    if ".." in parts or path.startswith("/"):
-        raise tarfile.TarError(f"the archive names {path!r}, which is outside")
-    return "/".join([name or (parts[0] if parts else "."), *parts[1:]])
+def unpack(archive: tarfile.TarFile, into: str, name: str) -> None:
+    """Unpack an archive into the directory `into`. The first component of each path becomes `name`, unless that is empty.
+
+    Nothing outside of `into` changes, whatever the archive and the directory contain. Raises `TarError` or `OSError`.
+    """
+    tar_archives.extract(archive, into, name, lambda path: note(f"skipped {path!r}: it is a device or a FIFO"))
 
 
-def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, into: str) -> None:
-    member.mode &= 0o777
-    archive.extract(member, into, set_attrs=not member.issym(), numeric_owner=True)
+renamed = tar_archives.rename_root  # the released name
 
 
 # --- into a task ----------------------------------------------------------------------------------------------------
@@ -151,7 +148,7 @@ def _send(context: Context, source: Place, target: Place, keeps_owners: bool) ->
                 to_task.write(data)
         else:
             with tarfile.open(fileobj=cast(IO[bytes], to_task), mode="w|", format=tarfile.PAX_FORMAT) as archive:
-                archive.add(source.path, name)
+                tar_archives.pack(archive, source.path, name)
         to_task.end()
         while _Output(client).read(PART_BYTES):
             pass

@@ -1,0 +1,285 @@
+"""Packs and unpacks the tar archives of `swarm cp`, at any directory depth.
+
+An archive comes from a task and may be hostile, and so may the content of the target, which an earlier archive has written.
+Unpacking never changes anything outside of the target directory, because of three rules:
+
+1. Parents are opened one component at a time with `O_NOFOLLOW`, so no path passes through a symbolic link.
+2. An existing entry is never opened. A new one is created under a temporary name and renamed over it, so nothing is written
+   through a symbolic link or a hard link, or into a FIFO or a device.
+3. A hard link may only refer to an entry that the same archive has created.
+
+`tarfile` only parses. Its own extraction works on paths, and its filters check them with `realpath`, which misses hard links.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import tarfile
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import IO, cast
+
+from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, DirectoryStack, shorten_path
+
+HEADER_BYTES_MAX = 1 << 20
+"""Limits the extended headers of one member, which `tarfile` reads into memory."""
+_READ_BYTES = 256 << 10
+_Parts = tuple[str, ...]
+
+
+def pack(archive: tarfile.TarFile, path: str, name: str) -> None:
+    """Add a file or a directory tree to an archive under `name`. A path beyond PATH_MAX raises an `OSError` that names it."""
+    pending = [(path, name)]
+    while pending:
+        path, name = pending.pop()
+        archive.add(path, name, recursive=False)
+        if stat.S_ISDIR(os.lstat(path).st_mode):
+            entries = sorted(os.listdir(path), reverse=True)
+            pending += [(os.path.join(path, entry), os.path.join(name, entry)) for entry in entries]
+
+
+def open_stream(source: IO[bytes]) -> tarfile.TarFile:
+    """Open an untrusted archive that is read sequentially. Raises `TarError`."""
+    with _parsing():
+        return tarfile.open(fileobj=source, mode="r|", tarinfo=_BoundedHeader)
+
+
+def extract(archive: tarfile.TarFile, into: str, name: str, on_skipped: Callable[[str], None]) -> None:
+    """Unpack an archive into a directory. The first component of each path becomes `name`, unless that is empty.
+
+    `on_skipped` gets the paths of devices and FIFOs, which are not created. Raises `TarError` or `OSError`.
+    """
+    with closing(_Extraction(archive, into)) as extraction:
+        for member in _list_members(archive):
+            parts = _split(rename_root(member.name, name))
+            with _blaming(member):
+                if member.isdir():
+                    extraction.add_directory(parts, member)
+                elif member.isreg():
+                    extraction.add_file(parts, member)
+                elif member.issym():
+                    if parts == (name,):
+                        _refuse_link_to_directory(into, name, member.linkname)
+                    extraction.add_symbolic_link(parts, member.linkname)
+                elif member.islnk():
+                    extraction.add_hard_link(parts, _split(rename_root(member.linkname, name)))
+                else:
+                    on_skipped("/".join(parts))
+        extraction.finish()
+
+
+def write_content(archive: tarfile.TarFile, path: str) -> None:
+    """Write the content of an archive's only file to an existing device or pipe. Raises `TarError` or `OSError`."""
+    member = next(_list_members(archive), None)
+    if member is None or not member.isreg() or member.sparse is not None:
+        raise tarfile.TarError(f"only a regular file can be copied to {path}")
+    with open(path, "wb") as target, _blaming(member):
+        _copy_bytes(archive, target, member.size)
+
+
+def rename_root(path: str, name: str) -> str:
+    """Return a member's path with `name` as its first component, unless that is empty. Raises `TarError` for an unsafe path."""
+    parts = _split(path)
+    if ".." in parts or path.startswith("/"):
+        raise tarfile.TarError(f"the archive names {shorten_path(path)!r}, which is outside")
+    if len(path.encode(errors="replace")) > PATH_BYTES_MAX:
+        raise tarfile.TarError(f"the archive names {shorten_path(path)!r}, which is longer than {PATH_BYTES_MAX} bytes")
+    return "/".join([name or (parts[0] if parts else "."), *parts[1:]])
+
+
+def _refuse_link_to_directory(into: str, name: str, destination: str) -> None:
+    """Keep the target itself from becoming a link to a directory, which the next copy would follow."""
+    if os.path.isdir(os.path.join(into, destination)):
+        raise tarfile.TarError(
+            f"{name} would become a symbolic link to {shorten_path(destination)!r}, a directory on this machine; "
+            "copy the link into an existing directory, or name the path that it points to"
+        )
+
+
+def _split(path: str) -> _Parts:
+    return tuple(part for part in path.split("/") if part not in ("", "."))
+
+
+class _Extraction:
+    """The state of unpacking one archive. Paths are tuples of components below the target directory."""
+
+    def __init__(self, archive: tarfile.TarFile, into: str) -> None:
+        self._archive = archive
+        self._stack = DirectoryStack(into)
+        self._created: set[str] = set()
+        """The paths of the files and links that this archive has created."""
+        self._directories: dict[str, tarfile.TarInfo] = {}
+
+    def close(self) -> None:
+        self._stack.close()
+
+    def add_directory(self, parts: _Parts, member: tarfile.TarInfo) -> None:
+        """Create a directory, or keep the existing one. It replaces a link or a special file, but not a regular file."""
+        if parts:
+            self._move_to(parts[:-1])
+            name, parent = parts[-1], self._stack.descriptor
+            with self._stack.naming_errors(name):
+                with suppress(FileNotFoundError):
+                    mode = os.lstat(name, dir_fd=parent).st_mode
+                    if not (stat.S_ISDIR(mode) or stat.S_ISREG(mode)):
+                        os.unlink(name, dir_fd=parent)
+                with suppress(FileExistsError):
+                    os.mkdir(name, 0o700, dir_fd=parent)
+                self._stack.enter(name)
+        self._directories["/".join(parts)] = member
+
+    def add_file(self, parts: _Parts, member: tarfile.TarInfo) -> None:
+        with (
+            self._replacing(parts) as (temporary, parent),
+            open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent), "wb") as file,
+        ):
+            for offset, size in _list_regions(member):
+                file.seek(offset)
+                _copy_bytes(self._archive, file, size)
+            file.truncate(member.size)
+            file.flush()
+            _set_metadata(file.fileno(), member)
+
+    def add_symbolic_link(self, parts: _Parts, destination: str) -> None:
+        with self._replacing(parts) as (temporary, parent):
+            os.symlink(destination, temporary, dir_fd=parent)
+
+    def add_hard_link(self, parts: _Parts, original: _Parts) -> None:
+        if "/".join(original) not in self._created:
+            link, missing = (shorten_path("/".join(each)) for each in (parts, original))
+            raise tarfile.TarError(f"{link!r} is a hard link to {missing!r}, which is not a file in the archive")
+        self._move_to(original[:-1])
+        source = os.dup(self._stack.descriptor)
+        try:
+            with self._replacing(parts) as (temporary, parent):
+                os.link(original[-1], temporary, src_dir_fd=source, dst_dir_fd=parent, follow_symlinks=False)
+        finally:
+            os.close(source)
+
+    def finish(self) -> None:
+        """Set the metadata of directories, children first: a parent's mode may forbid access to them."""
+        for path, member in sorted(self._directories.items(), reverse=True):
+            self._move_to(_split(path))
+            with self._stack.naming_errors(), _blaming(member):
+                descriptor = os.open(".", os.O_RDONLY, dir_fd=self._stack.descriptor)
+                try:
+                    _set_metadata(descriptor, member)
+                finally:
+                    os.close(descriptor)
+
+    def _move_to(self, parts: _Parts) -> None:
+        """Make a directory the current position, and create it and its parents if they are missing."""
+        stack = self._stack
+        shared = len(os.path.commonprefix([stack.names, list(parts)]))  # noqa: RUF071  # compares components
+        while len(stack.names) > shared:
+            stack.leave()
+        for name in parts[shared:]:
+            with stack.naming_errors(name):
+                with suppress(FileExistsError):
+                    os.mkdir(name, dir_fd=stack.descriptor)
+                if stat.S_ISLNK(
+                    os.lstat(name, dir_fd=stack.descriptor).st_mode
+                ):  # only for the wording; `enter` enforces it
+                    link = shorten_path("/".join([*stack.names, name]))
+                    raise tarfile.TarError(f"the archive has files below {link!r}, which is a symbolic link")
+                stack.enter(name)
+
+    @contextmanager
+    def _replacing(self, parts: _Parts) -> Iterator[tuple[str, int]]:
+        """Yield a free name and its directory. The entry that the block creates there then replaces `parts`."""
+        if not parts:
+            raise tarfile.TarError("the archive would replace the target directory with a file")
+        self._move_to(parts[:-1])
+        temporary, parent = f".swarm-cp-{os.urandom(8).hex()}", self._stack.descriptor
+        with self._stack.naming_errors(parts[-1]):
+            try:
+                yield temporary, parent
+                os.replace(temporary, parts[-1], src_dir_fd=parent, dst_dir_fd=parent)
+            finally:
+                with suppress(FileNotFoundError):  # it also remains if both names were links to one inode
+                    os.unlink(temporary, dir_fd=parent)
+        self._created.add("/".join(parts))
+
+
+def _list_regions(member: tarfile.TarInfo) -> list[tuple[int, int]]:
+    """Return the offsets and sizes of a file's data. Only a sparse file has several."""
+    regions = cast("list[tuple[int, int]] | None", member.sparse)
+    return [(0, member.size)] if regions is None else regions
+
+
+def _copy_bytes(archive: tarfile.TarFile, target: IO[bytes], size: int) -> None:
+    """Copy the next bytes of the current member."""
+    assert archive.fileobj is not None, "the archive is open"
+    while size > 0:
+        data = archive.fileobj.read(min(size, _READ_BYTES))
+        if not data:
+            raise tarfile.ReadError("the archive ends in the middle of a file")
+        target.write(data)
+        size -= len(data)
+
+
+def _set_metadata(descriptor: int, member: tarfile.TarInfo) -> None:
+    """Set the owner (as root), the mode without setuid and setgid, and the time. File systems may not support all of them."""
+    if os.geteuid() == 0:
+        with suppress(OSError):
+            os.fchown(descriptor, member.uid, member.gid)
+    with suppress(OSError):
+        os.fchmod(descriptor, member.mode & 0o777)
+    with suppress(OSError):
+        os.utime(descriptor, (member.mtime, member.mtime))
+
+
+def _list_members(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
+    """Yield the members, with the archive positioned at the data of each."""
+    assert archive.fileobj is not None, "the archive is open"
+    members = iter(archive)
+    while True:
+        with _parsing():
+            member = next(members, None)
+        if member is None:
+            return
+        if member.size < 0:
+            raise tarfile.ReadError(f"the archive is damaged: {shorten_path(member.name)!r} has a negative size")
+        archive.fileobj.seek(member.offset_data)
+        yield member
+        # `tarfile` skips unread data block by block, and does not notice the end of the stream while it does.
+        while (unread := archive.offset - archive.fileobj.tell()) > 0:
+            if not archive.fileobj.read(min(unread, _READ_BYTES)):
+                raise tarfile.ReadError("the archive ends in the middle of a file")
+
+
+@contextmanager
+def _parsing() -> Iterator[None]:
+    """Translate the other exceptions that `tarfile` raises for malformed headers."""
+    try:
+        yield
+    except (ValueError, IndexError, OverflowError, RecursionError):
+        raise tarfile.ReadError("the archive is damaged: it has an invalid header") from None
+
+
+@contextmanager
+def _blaming(member: tarfile.TarInfo) -> Iterator[None]:
+    """Translate the errors for values that no system call accepts, such as a NUL in a name or an infinite time."""
+    try:
+        yield
+    except (ValueError, OverflowError) as error:
+        raise tarfile.ReadError(f"the archive is damaged at {shorten_path(member.name)!r}: {error}") from None
+
+
+class _BoundedHeader(tarfile.TarInfo):
+    """Refuses an oversized extended header before it is read."""
+
+    _EXTENDED_TYPES = (
+        tarfile.GNUTYPE_LONGNAME,
+        tarfile.GNUTYPE_LONGLINK,
+        tarfile.XHDTYPE,
+        tarfile.XGLTYPE,
+        tarfile.SOLARIS_XHDTYPE,
+    )
+
+    def _proc_member(self, archive: tarfile.TarFile) -> tarfile.TarInfo:
+        """`tarfile` names this method as the hook for subclasses."""
+        if self.type in self._EXTENDED_TYPES and not 0 <= self.size <= HEADER_BYTES_MAX:
+            raise tarfile.ReadError(f"the archive has a header of more than {HEADER_BYTES_MAX} bytes")
+        return cast(tarfile.TarInfo, super()._proc_member(archive))  # type: ignore[misc]  # typeshed omits the hook

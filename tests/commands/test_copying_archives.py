@@ -1,0 +1,170 @@
+"""`swarm cp` changes nothing outside of its target, whatever the archive and the target contain."""
+
+from __future__ import annotations
+
+import io
+import os
+import stat
+import subprocess
+import tarfile
+import tempfile
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from tarfile import CHRTYPE, DIRTYPE, FIFOTYPE, LNKTYPE, REGTYPE, SYMTYPE
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from swarm.commands.programs.copying import unpack
+from swarm.ports.storage import tar_archives
+from tests.ports.storage.test_deep_trees import BEYOND_STACK, list_tree, make_deep_tree, root  # noqa: F401
+
+Member = tuple[bytes, str, str]
+"""Type, name, and the link's destination or the file's content."""
+
+
+def make_archive(members: Sequence[Member], **pax_headers: str) -> bytes:
+    data = io.BytesIO()
+    with tarfile.open(fileobj=data, mode="w", format=tarfile.PAX_FORMAT) as archive:
+        for kind, name, text in members:
+            info = tarfile.TarInfo(name)
+            info.type, info.mode, info.mtime, info.pax_headers = kind, 0o4751, 1234, pax_headers
+            info.size, info.linkname = (len(text), "") if kind == REGTYPE else (0, text)
+            archive.addfile(info, io.BytesIO(text.encode()))
+    return data.getvalue()
+
+
+def unpack_bytes(data: bytes, into: Path, name: str = "") -> None:
+    with tar_archives.open_stream(io.BytesIO(data)) as archive:
+        unpack(archive, str(into), name)
+
+
+def describe_outside(top: Path, target: Path) -> list[bytes]:
+    """Describe everything but the target with find(1), then add the content of the files."""
+    command = ["find", top, "-mindepth", "1", "-path", target, "-prune", "-o"]
+    # The target's parent gets a new time when the target is replaced.
+    command += ["-path", target.parent, "-printf", "%p %m %U\\n", "-o", "-printf", "%p %y %m %U %i %s %T@ %l\\n"]
+    lines = sorted(subprocess.run(command, capture_output=True, check=True).stdout.splitlines())
+    return lines + [Path(os.fsdecode(line.split()[0])).read_bytes() for line in lines if line.split()[1] == b"f"]
+
+
+NAMES = st.lists(st.sampled_from(["a", "a", "b", "mine"]), min_size=1, max_size=3).map("/".join)
+DESTINATIONS = st.sampled_from(["..", "../out", "../out/mine", "../../out", "../../out/mine", "../out/new", "a", "."])
+MEMBERS = st.one_of(
+    st.tuples(st.sampled_from([REGTYPE, DIRTYPE]), NAMES.map("top/{}".format), st.just("task")),
+    st.tuples(st.just(SYMTYPE), NAMES.map("top/{}".format), DESTINATIONS),
+    st.tuples(st.just(LNKTYPE), NAMES.map("top/{}".format), NAMES.map("top/{}".format)),
+    st.tuples(
+        st.sampled_from([REGTYPE, DIRTYPE, SYMTYPE, LNKTYPE, FIFOTYPE, CHRTYPE]),
+        st.sampled_from(["top", ".", "", "top/../../out/mine", "out/mine", "./top//a/"]),
+        DESTINATIONS,
+    ),
+)
+EXISTING = st.tuples(st.sampled_from(["symlink", "hardlink", "fifo"]), NAMES, DESTINATIONS)
+
+
+@settings(max_examples=150, deadline=None)
+@given(st.lists(EXISTING, max_size=3), st.lists(st.lists(MEMBERS, max_size=5), min_size=1, max_size=3), st.booleans())
+@example([], [[(SYMTYPE, "top/a", "../out/mine")], [(REGTYPE, "top/a", "task")]], False)
+@example([], [[(SYMTYPE, "top/a", "../out"), (SYMTYPE, "top/a/mine", "a")]], False)
+@example([("symlink", "a", "../out")], [[(DIRTYPE, "top/a", "")]], True)
+@example([("hardlink", "a", "")], [[(LNKTYPE, "top/b", "top/a")], [(REGTYPE, "top/a", "task")]], True)
+def test_nothing_outside_of_the_target_changes(
+    existing: list[tuple[str, str, str]], archives: list[list[Member]], is_content: bool
+) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        top = Path(directory)
+        # Deep enough that no chain of the generated links leaves `top`, even if they were followed.
+        parent = top.joinpath(*"pppppppp")
+        target, mine = parent / "target", parent / "out/mine"
+        target.mkdir(parents=True)
+        mine.parent.mkdir()
+        mine.write_text("mine")
+        for kind, name, destination in existing:
+            path = target / name
+            if not any(each.is_symlink() for each in path.parents):
+                with suppress(FileExistsError, NotADirectoryError):
+                    path.parent.mkdir(parents=True, exist_ok=True)
+                    if kind == "symlink":
+                        path.symlink_to(destination)
+                    else:
+                        os.mkfifo(path) if kind == "fifo" else os.link(mine, path)
+        before, link_count = describe_outside(top, target), mine.stat().st_nlink
+        for members in archives:
+            with suppress(tarfile.TarError, OSError):
+                unpack_bytes(make_archive(members), *((target, ".") if is_content else (parent, "target")))
+            assert mine.stat().st_nlink <= link_count
+        assert describe_outside(top, target) == before
+
+
+def test_second_copy_replaces_links_and_special_files(tmp_path: Path) -> None:
+    (tmp_path / "d").mkdir()
+    (tmp_path / "mine").write_text("mine")
+    (tmp_path / "d/symbolic").symlink_to("../mine")
+    (tmp_path / "d/directory").symlink_to("..")
+    os.link(tmp_path / "mine", tmp_path / "d/hard")
+    os.mkfifo(tmp_path / "d/fifo")
+    files = ["d/symbolic", "d/hard", "d/fifo", "d/directory/mine"]
+    members = [
+        (DIRTYPE, "d/directory", ""),
+        *((REGTYPE, name, "task") for name in files),
+        (LNKTYPE, "d/twin", "d/hard"),
+    ]
+    for _ in range(2):
+        unpack_bytes(make_archive(members), tmp_path)
+    assert [(tmp_path / name).read_text() for name in (*files, "mine")] == ["task"] * 4 + ["mine"]
+    assert (tmp_path / "d/twin").samefile(tmp_path / "d/hard")
+    assert len(os.listdir(tmp_path / "d")) == 5
+    for name in ("d/hard", "d/directory"):
+        info = (tmp_path / name).lstat()
+        assert (stat.S_IMODE(info.st_mode), info.st_mtime) == (0o751, 1234)
+
+
+def test_target_does_not_become_a_link_that_the_next_copy_would_follow(tmp_path: Path) -> None:
+    with pytest.raises(tarfile.TarError, match="a directory on this machine"):
+        unpack_bytes(make_archive([(SYMTYPE, "src", "..")]), tmp_path, "dst")
+    assert not os.listdir(tmp_path)
+
+
+FILE = [(REGTYPE, "f", "x" * 2000)]
+BROKEN = {
+    "not a file in the archive": make_archive([(LNKTYPE, "l", "missing")]),
+    "which is a symbolic link": make_archive([(SYMTYPE, "l", "."), (REGTYPE, "l/f", "")]),
+    "longer than 4095 bytes": make_archive([(REGTYPE, "d/" * 3000 + "f", "")]),
+    "ends in the middle": make_archive(FILE)[:1000],
+    "middle of a file": make_archive([(b"Z", "unknown", "")], size=str(1 << 60)),
+    "null": make_archive(FILE, path="a\0b"),
+    "damaged at 'f'": make_archive(FILE, mtime="inf"),
+    "negative size": make_archive(FILE, size="-512"),
+    "invalid header": make_archive(FILE, **{"GNU.sparse.map": "x"}),
+    "header of more than": make_archive(FILE, comment="x" * (2 << 20)),
+}
+
+
+@pytest.mark.parametrize("message", BROKEN)
+def test_broken_archive_is_refused_and_existing_file_is_kept(message: str, tmp_path: Path) -> None:
+    (tmp_path / "f").write_text("old")
+    with pytest.raises(tarfile.TarError, match=message):
+        unpack_bytes(BROKEN[message], tmp_path)
+    assert (tmp_path / "f").read_text() == "old" and set(os.listdir(tmp_path)) <= {"f", "l"}
+
+
+def test_sparse_file_is_unpacked(tmp_path: Path) -> None:
+    with (tmp_path / "sparse").open("wb") as file:
+        file.seek(1 << 20)
+        file.write(b"data")
+        file.truncate(2 << 20)
+    data = subprocess.run(["tar", "-C", tmp_path, "-Scf", "-", "sparse"], capture_output=True, check=True).stdout
+    unpack_bytes(data, tmp_path, "copy")
+    assert (tmp_path / "copy").read_bytes() == (tmp_path / "sparse").read_bytes()
+
+
+def test_deep_tree_is_packed_and_unpacked(root: Path) -> None:  # noqa: F811
+    make_deep_tree(root / "source", BEYOND_STACK)
+    data = io.BytesIO()
+    with tarfile.open(fileobj=data, mode="w|", format=tarfile.PAX_FORMAT) as archive:
+        tar_archives.pack(archive, str(root / "source"), "source")
+    unpack_bytes(data.getvalue(), root, "target")
+    assert list_tree(root / "target", "%d %f %y %m") == list_tree(root / "source", "%d %f %y %m")
