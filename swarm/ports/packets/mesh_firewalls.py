@@ -21,12 +21,16 @@ from swarm.ports.packets.other_firewalls import OtherFirewalls
 _PUBLISHED = f"-m mark --mark {PICKED:#x}/{KIND_MASK:#x}"
 """Matches the first packet of a flow to a published port, after a task was picked."""
 _PASSING = (f"-i {DEVICE}", f"-o {DEVICE}", _PUBLISHED)
+_BETWEEN_BRIDGES = "-m conntrack --ctstate DNAT -m conntrack --ctstate SNAT --ctstatus CONFIRMED"
+"""Matches the later packets of a flow from a container to a published port. The engine drops everything between its bridges,
+even replies. A flow is confirmed only once its first packet has passed every rule, so this admits no new connection."""
 _TUNNELS = rf"-i {TUNNEL_DEVICES[0][:-1]}\+ -p udp -m udp --dport \d+"
 """Added by version 0.1.0. The subsystem `tunnel` lets these packets pass."""
-_OWN = "|".join([*map(re.escape, _PASSING), _TUNNELS])
+_OWN = "|".join([*map(re.escape, (*_PASSING, _BETWEEN_BRIDGES)), _TUNNELS])
 _WANTED = {
     Family.IPV4: [
         *(Admission(chain, packets) for chain in (DOCKER_USER, "FORWARD") for packets in _PASSING),
+        Admission(DOCKER_USER, _BETWEEN_BRIDGES),
         Admission("INPUT", _PUBLISHED),
     ],
     Family.IPV6: [Admission("INPUT", _PUBLISHED)],
