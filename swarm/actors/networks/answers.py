@@ -3,6 +3,7 @@
 | the name is | the reply |
 |---|---|
 | of one of its networks | the addresses of its running tasks, starting with any one; no data for other types |
+| only a fallback (`plan/networks/precedence.py`) | the same, unless the machine's resolvers know the name |
 | the reverse look-up of an address in one of them | the name of the task there, or there is no such name |
 | none, but has a form that only tasks' names have | there is no such name |
 | anything else | the reply of the machine's resolvers |
@@ -36,7 +37,8 @@ from swarm.actors.networks.dns import (
 from swarm.model.addresses.networks_ipv6 import is_ipv6
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import is_id
-from swarm.plan.networks.names import TASKS_PREFIX, NameTable, addresses_for
+from swarm.plan.networks.names import TASKS_PREFIX, NameTable
+from swarm.plan.networks.precedence import Resolution, depends_on_client, resolve
 from swarm.ports.network.dns_net import Asked
 
 REVERSE_SUFFIX = ".in-addr.arpa"
@@ -51,21 +53,28 @@ _WORD_DIGITS = 4
 """Hexadecimal digits between two colons of an IPv6 address."""
 
 
-def reply_of_networks(
-    asked: Asked, question: Question, places: Sequence[NetworkPlace], names: NameTable, first: int, stack: str = ""
+def make_reverse_reply(
+    asked: Asked, question: Question, places: Sequence[NetworkPlace], names: NameTable
 ) -> bytes | None:
-    """The reply of these networks to a container of this stack; None when they know nothing of the name.
-
-    `first` is any number. It chooses which address comes first, since most programs take that one.
-    """
+    """Return the reply to a reverse lookup of an address in one of these networks; None for any other question."""
     address = _address_in(question.name)
     for place in places if address else ():
         if any(subnet and ip_address(address) in ip_network(subnet) for subnet in (place.subnet, place.subnet_ipv6)):
             # servers such as MySQL ask this at each new connection, and must not wait for resolvers that cannot know it
             return pointer_reply(asked.query, question, names.name_of(place.name, address))
-    addresses = addresses_for(stack, [names.find(place.name, question.name) for place in places])
-    if addresses is None:
-        return None
+    return None
+
+
+def resolve_on(names: NameTable, places: Sequence[NetworkPlace], name: str, stack: str = "") -> Resolution | None:
+    """Return what a name means to a container of `stack` on these networks; None if it does not exist there."""
+    return resolve(stack, [names.find(place.name, name) for place in places])
+
+
+def make_address_reply(asked: Asked, question: Question, addresses: tuple[str, ...], first: int) -> bytes:
+    """Return the reply for a name with these addresses.
+
+    `first` is any number. It chooses which address comes first, since most programs take that one.
+    """
     if question.options_version:
         return failure_reply(asked.query, question, Code.BAD_VERSION)
     is_for_ipv6 = question.type == RecordType.AAAA
@@ -93,8 +102,17 @@ def _address_in(name: str) -> str:
 
 
 def is_contested(names: NameTable, networks: Iterable[str], name: str) -> bool:
-    """Whether services of several stacks have the name on these networks, so that the reply depends on who asks."""
-    return len({stack for network in networks for stack in names.find(network, name)}) > 1
+    """Return whether the meaning of a name on these networks depends on who asks."""
+    return depends_on_client(names.find(network, name) for network in networks)
+
+
+def is_outside_host(question: Question, reply: bytes) -> bool:
+    """Return whether a reply of the machine's resolvers shows that an outside host has the name.
+
+    An empty reply for IPv4 addresses does not: `app` and `shop` are top-level domains. For other types it does, or a host
+    without IPv6 would get the fallback's IPv6 address.
+    """
+    return code_of(reply) == Code.OK and (question.type != RecordType.A or bool(read_addresses(reply, question.type)))
 
 
 def is_known(names: NameTable, networks: Iterable[str], name: str) -> bool:

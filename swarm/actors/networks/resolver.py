@@ -16,17 +16,21 @@ import trio
 from attrs import evolve
 
 from swarm.actors.networks.answers import (
+    BRIEFLY_S,
     is_contested,
     is_final,
     is_known,
+    is_outside_host,
     is_short,
+    make_address_reply,
+    make_reverse_reply,
     names_in,
     reply_from_outside,
     reply_of_domain,
-    reply_of_networks,
+    resolve_on,
     way_out,
 )
-from swarm.actors.networks.dns import Code, Question, code_of, is_query, read_question, renamed
+from swarm.actors.networks.dns import Code, Question, code_of, failure_reply, is_query, read_question, renamed
 from swarm.actors.networks.messages import FindAsker
 from swarm.executors.abilities import Asker
 from swarm.model.addresses.subnets import NetworkPlace
@@ -94,24 +98,51 @@ class Resolver:
         if not is_query(query):
             return None
         question = read_question(query)
-        first = self._entropy.integer(0, FIRST_MAX)
-        reply = None if question is None else reply_of_networks(asked, question, [place], names, first)
         everywhere = [other.name for other in self._served]
-        if reply is not None and question is not None and not is_contested(names, everywhere, question.name):
-            return reply
+        if question is not None and not is_contested(names, everywhere, question.name):
+            reply = await self._answer_from_networks(asked, question, [place], names, UNKNOWN)
+            if reply is not None:
+                return reply
         asker = None if find_asker is None else await find_asker(place.number, asked.asker)
         places = [place]
         if asker is not None:
             others = (other for other in self._served if other.number in asker.networks - {place.number})
             places += sorted(others, key=lambda it: it.number)
-            if question is not None:
-                reply = reply_of_networks(asked, question, places, names, first, asker.stack)
-        if reply is not None:
-            return reply
+        if question is not None:
+            reply = await self._answer_from_networks(asked, question, places, names, asker)
+            if reply is not None:
+                return reply
         is_elsewhere = asker is None and question is not None and is_known(names, everywhere, question.name)
         limit_s, otherwise = way_out(question, places, is_asker_known=asker is not None, is_elsewhere=is_elsewhere)
         found = await self._find_outside(asked, question, asker or UNKNOWN, limit_s) if limit_s else None
         return reply_from_outside(query, question, found, otherwise)
+
+    async def _answer_from_networks(
+        self, asked: Asked, question: Question, places: Sequence[NetworkPlace], names: NameTable, asker: Asker | None
+    ) -> bytes | None:
+        """Return the reply if the container's networks have the name, else None. `asker` is None if it is unidentified."""
+        if reverse := make_reverse_reply(asked, question, places, names):
+            return reverse
+        stack = names.guess_stack(places[0].name, asked.asker) if asker is None else asker.stack
+        resolution = resolve_on(names, places, question.name, stack)
+        if resolution is None:
+            return None
+        if resolution.is_fallback:
+            # An unidentified container may be on another network where the name has a better claim.
+            if asker is None and is_known(names, [it.name for it in self._served if it not in places], question.name):
+                return None
+            if not all(place.is_internal for place in places):
+                # Any container can fill the queue, so a full queue must not select the fallback.
+                if self._is_queue_full(asked):
+                    return failure_reply(asked.query, question, Code.FAILED)
+                found = await self._find_outside(asked, question, asker or UNKNOWN, BRIEFLY_S)
+                if found is not None and is_outside_host(question, found):
+                    return found
+        return make_address_reply(asked, question, resolution.addresses, self._entropy.integer(0, FIRST_MAX))
+
+    def _is_queue_full(self, asked: Asked) -> bool:
+        """Return whether too many questions wait for the machine's resolvers, of this container or in total."""
+        return self._outside[asked.asker] >= OUTSIDE_OF_ONE_MAX or self._outside.total() >= OUTSIDE_MAX
 
     async def _find_outside(
         self, asked: Asked, question: Question | None, asker: Asker, limit_s: float
@@ -120,7 +151,7 @@ class Resolver:
 
         None when they give none, or too many questions wait.
         """
-        if self._outside[asked.asker] >= OUTSIDE_OF_ONE_MAX or self._outside.total() >= OUTSIDE_MAX:
+        if self._is_queue_full(asked):
             return None
         self._outside[asked.asker] += 1
         try:

@@ -29,6 +29,7 @@ from swarm.model.specs import (
 )
 from swarm.model.spelling import host_entries, ulimit
 from swarm.model.states import MountType, NetworkMode, PidMode, PublishMode
+from swarm.plan.networks.stacks import find_stack
 
 Json: TypeAlias = "str | int | float | bool | list[Json] | dict[str, Json] | None"
 JsonObject: TypeAlias = "dict[str, Json]"
@@ -42,6 +43,8 @@ LABEL_NODE_STATE = "swarm.node.state"
 LABEL_SERVICE_ID = "swarm.service.id"
 LABEL_SERVICE_NAME = "swarm.service.name"
 LABEL_REVISION = "swarm.service.revision"
+LABEL_STACK = "swarm.stack"
+"""The stack of a confined container, for name resolution. Unlike Docker's stack label, a deployer cannot choose it."""
 LABEL_VOLUMES = "swarm.volumes"
 """The volumes that a container has taken over from its predecessor, separated by commas. They are deleted with it."""
 
@@ -143,6 +146,8 @@ def _labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
         LABEL_REVISION: str(workload.revision),
         LABEL_VOLUMES: "",  # an image may have such a label, and would name volumes of others
     }
+    if workload.spec.confinement is not None:
+        own[LABEL_STACK] = find_stack(workload.spec)
     known = {  # programs made for Docker Swarm look for these: dashboards, log shippers, Portainer's agent
         "com.docker.swarm.task": "",
         "com.docker.swarm.task.id": workload.task_id,

@@ -21,7 +21,6 @@ from attrs import define, evolve, field
 from swarm.model.addresses.mesh import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN, number_max, place_of
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
-from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, Service, Task, TaskAddress, revision_key
 from swarm.model.specs import NetworkUse, ServiceSpec
 from swarm.model.states import NodeState
@@ -29,6 +28,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.versions import network_version
 from swarm.plan.networks.names import Endpoint, NetworkChange, NetworkPeer
 from swarm.plan.networks.roll import Roll
+from swarm.plan.networks.stacks import belongs_to_stacks, find_stack
 
 TASKS_A_TURN = 400
 """Services and tasks that a new leader reads in one turn: about 5 ms."""
@@ -350,7 +350,15 @@ def _share_of_service(service: Service) -> Lines:
 
 def _entry(id: str, spec: ServiceSpec, use: NetworkUse) -> Endpoint:
     """The service's line on a network."""
-    return Endpoint(id, spec.name, aliases=use.aliases, stack=spec.labels.get(STACK_LABEL, ""))
+    if spec.confinement is None:
+        return Endpoint(id, spec.name, aliases=use.aliases, stack=find_stack(spec))
+    stacks = spec.confinement.stacks
+    owners = tuple(sorted(stacks)) if belongs_to_stacks(use.name, stacks) else ()
+    # An older node would offer `aliases` to everybody. It gets them only where the stack cannot work without them.
+    aliases = use.aliases if owners else ()
+    return Endpoint(
+        id, spec.name, aliases=aliases, stack=find_stack(spec), restricted_aliases=use.aliases, owners=owners
+    )
 
 
 def _share(view: StoreView, task: Task) -> Lines:
@@ -369,17 +377,20 @@ def _share(view: StoreView, task: Task) -> Lines:
             lines.append((key, peer_of(node)))
         own = addresses.get(key)
         if own is not None and own.address:
-            lines.append((key, _entry_of_task(task, _entry(task.id, spec, use), own)))
+            lines.append((key, _entry_of_task(task, spec, use, own)))
     return tuple(lines)
 
 
-def _entry_of_task(task: Task, entry: Endpoint, own: TaskAddress) -> Endpoint:
-    status = task.status
+def _entry_of_task(task: Task, spec: ServiceSpec, use: NetworkUse, own: TaskAddress) -> Endpoint:
+    status, entry = task.status, _entry(task.id, spec, use)
+    is_confined = spec.confinement is not None
+    hostname = status.hostname if entry.owners or not is_confined else ""
     return evolve(
         entry,
         slot=task.slot,
         address=own.address,
         address_ipv6=own.address_ipv6,
-        hosts=tuple([name for name in (status.handle[:SHORT_ID_LENGTH], status.hostname) if name]),
+        hosts=tuple([name for name in (status.handle[:SHORT_ID_LENGTH], hostname) if name]),
+        restricted_hosts=(status.hostname,) if is_confined and status.hostname else (),
         node_id=NO_NODE if task.slot else task.node_id,
     )

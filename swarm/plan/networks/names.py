@@ -4,14 +4,13 @@
 the service's virtual address, where it has one that this node serves, else for all its running tasks too. Each task also
 has its own name and those of its container. Any name may end with the network's, as in `db.backend`.
 
-An alias may belong to several services. Those of the asker's own stack win (`addresses_for`). Nodes receive entries, not
-names, so a task costs one entry however many names it has. The tables answer without asking any other node.
+Several services may claim a name; `precedence.py` decides between them. Nodes receive entries, not names, so a task costs
+one entry however many names it has. The tables answer without asking any other node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import TypeAlias
+from collections.abc import Collection, Iterable, Iterator
 
 from attrs import frozen
 
@@ -19,11 +18,10 @@ from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import NetworkPlace, virtual_address
 from swarm.model.ids import NO_NODE, NodeId, NodeNumber, Slot
 from swarm.model.specs import TunnelKey
+from swarm.plan.networks.precedence import Claim, Claims, resolve
+from swarm.plan.networks.stacks import belongs_to_stacks
 
 TASKS_PREFIX = "tasks."
-Found: TypeAlias = Mapping[str, tuple[str, ...]]
-"""The addresses behind a name, IPv4 and IPv6, by the stack of their services; "" for services without one. A stack whose
-services have no running task has no addresses. Empty when there is no such name."""
 
 
 @frozen(weakref_slot=False)
@@ -51,6 +49,13 @@ class Endpoint:
     """The container's own names: its short id, and its host name if that is another one."""
     node_id: NodeId = NO_NODE
     """Of a task without a slot, whose name has the node's id instead."""
+    restricted_aliases: tuple[str, ...] = ()
+    """The aliases of a confined service. Older nodes ignore this field, so `aliases` repeats them only on a network of the
+    service's author."""
+    restricted_hosts: tuple[str, ...] = ()
+    """The host name of a confined task. `hosts` repeats it under the same condition."""
+    owners: tuple[str, ...] = ()
+    """The stacks of a confined service's author, sorted, if the network belongs to one of them."""
 
     @property
     def task_name(self) -> str:
@@ -72,9 +77,31 @@ class Endpoint:
         """The service's name and the aliases, case-folded. All other names derive from them."""
         if not self.service:
             return ()
-        if not self.aliases:
+        if not self.aliases and not self.restricted_aliases:
             return (self.service.casefold(),)
-        return tuple(dict.fromkeys((self.service.casefold(), *map(str.casefold, self.aliases))))
+        return tuple(dict.fromkeys(map(str.casefold, (self.service, *self.aliases, *self.restricted_aliases))))
+
+    def make_claim(self, name: str, order: int, *, is_host: bool = False, is_qualified: bool = False) -> Claim:
+        """Return the entry's claim to a name that derives from `name`: its service's name, an alias or a host name.
+
+        `name` must be case-folded. `is_qualified` means that the query ends with a network name that could be a domain.
+        """
+        stack = self.stack.casefold()
+        if not is_host and self.is_of(name):
+            return Claim(stack, order, is_service=True)
+        is_restricted = name in map(str.casefold, self.restricted_hosts if is_host else self.restricted_aliases)
+        # The services of stacks have an underscore in their names, and outside hosts have dots.
+        is_plain = "_" not in name
+        could_be_foreign = "." in name or is_qualified or not (is_plain or belongs_to_stacks(name, self.owners))
+        return Claim(
+            stack,
+            order,
+            is_stack_local=is_plain or self.is_of(f"{stack}_{name}"),
+            is_restricted=is_restricted,
+            owners=self.owners if is_restricted else (),
+            is_fallback=is_restricted and bool(self.owners) and not could_be_foreign,
+            is_standalone=not self.service,
+        )
 
 
 @frozen(weakref_slot=False)
@@ -109,6 +136,18 @@ class NetworkChange:
     """Ids of removed peers and entries."""
 
 
+@frozen
+class _Meaning:
+    """One way to read a queried name, and the entries that it selects."""
+
+    name: str
+    """The service name, alias or host name that the query derives from."""
+    entries: Iterable[Endpoint]
+    served: frozenset[str] = frozenset()
+    """The virtual addresses that may replace the tasks' addresses."""
+    is_host: bool = False
+
+
 class KnownNetwork:
     """What a node knows about one network."""
 
@@ -120,12 +159,10 @@ class KnownNetwork:
         self._named: dict[str, dict[str, Endpoint]] = {}
         """Maps each name of services to the entries that have it, by id."""
         self._hosts: dict[str, dict[str, Endpoint]] = {}
-        """The same for the names of tasks' containers."""
-        self._guests: dict[str, dict[str, Endpoint]] = {}
-        """The same for containers that are no tasks. They are found by names that nothing else has."""
+        """The same for the names of containers, including those that are not tasks."""
         self._at: dict[str, Endpoint] = {}
         """The task with each address."""
-        self._found: dict[str, Found] = {}
+        self._found: dict[str, Claims] = {}
         """A cache by name: containers look names up far more often than tasks change."""
         self._virtual: dict[str, tuple[str, ...]] = {}
         """The virtual address of each service that has one, by its case-folded name. On a network with IPv6, a second
@@ -189,8 +226,8 @@ class KnownNetwork:
     def _names_of(self, entry: Endpoint) -> Iterator[tuple[dict[str, dict[str, Endpoint]], str]]:
         """The entry's names, each with its index."""
         yield from ((self._named, name) for name in entry.names())
-        index = self._hosts if entry.service else self._guests
-        yield from ((index, name) for name in dict.fromkeys(map(str.casefold, entry.hosts)))
+        hosts = dict.fromkeys(map(str.casefold, (*entry.hosts, *entry.restricted_hosts)))
+        yield from ((self._hosts, name) for name in hosts)
 
     def peers_of(self, node_id: NodeId) -> frozenset[NetworkPeer]:
         """All nodes with an address but this one. The same object until one of them changes."""
@@ -202,47 +239,56 @@ class KnownNetwork:
         """The node's line."""
         return self._peers.get(node_id, NetworkPeer(node_id, ""))
 
-    def find(self, name: str) -> Found:
-        """The addresses behind a name in any case."""
+    def find(self, name: str) -> Claims:
+        """Return all claims to a name, which may be in any case. The result is empty if there is no such name."""
         wanted = name.casefold()
         found = self._found.get(wanted)
-        known = self._named, self._hosts, self._guests
-        if found is None and "." not in wanted and not any(wanted in index for index in known):
+        if found is None and "." not in wanted and wanted not in self._named and wanted not in self._hosts:
             return {}  # a node may have many networks, and each question looks at all
         if found is None:
-            short = wanted.removesuffix(f".{self.place.name.casefold()}")
-            found = self._find(wanted) or self._find(short) or self._find_guests(wanted) or self._find_guests(short)
+            found = self._collect_claims(wanted)
             if any(found.values()):  # there is no end of names without any, such as those of slots
                 self._found[wanted] = found
         return found
 
-    def _find(self, name: str) -> Found:
-        found: dict[str, dict[str, None]] = {}
-        for entries, served in self._meanings(name):
-            of_stack: dict[str, dict[str, None]] = {}
-            for entry in entries:
-                of_stack.setdefault(entry.stack, {}).update(dict.fromkeys(self._addresses(entry, served)))
-            found = of_stack | found
-        return {stack: tuple(addresses) for stack, addresses in found.items()}
+    def _collect_claims(self, name: str) -> Claims:
+        network = self.place.name.casefold()
+        short = name.removesuffix(f".{network}")
+        meanings = [(meaning, False) for meaning in self._list_meanings(name)]
+        if short != name:  # a network may be called like a top-level domain, but none of those has an underscore
+            meanings += [(meaning, "_" not in network) for meaning in self._list_meanings(short)]
+        found: dict[Claim, dict[str, None]] = {}
+        for order, (meaning, is_qualified) in enumerate(meanings):
+            for entry in meaning.entries:
+                claim = entry.make_claim(meaning.name, order, is_host=meaning.is_host, is_qualified=is_qualified)
+                found.setdefault(claim, {}).update(dict.fromkeys(self._addresses(entry, meaning.served)))
+        return {claim: tuple(addresses) for claim, addresses in found.items()}
 
-    def _find_guests(self, name: str) -> Found:
-        addresses = [address for entry in self._guests.get(name, {}).values() for address in entry.addresses]
-        return {"": tuple(addresses)} if addresses else {}
-
-    def _meanings(self, name: str) -> Iterator[tuple[Iterable[Endpoint], frozenset[str]]]:
-        """What the name may stand for. In each stack the first counts. The virtual addresses that may stand for the tasks
-        follow."""
-        tasks_only = frozenset[str]()
-        yield self._named.get(name, {}).values(), self._served
+    def _list_meanings(self, name: str) -> Iterator[_Meaning]:
+        """Yield the ways to read a name, best first."""
+        yield _Meaning(name, self._named.get(name, {}).values(), served=self._served)
         if name.startswith(TASKS_PREFIX):
-            yield self._named.get(name.removeprefix(TASKS_PREFIX), {}).values(), tasks_only
-        yield self._hosts.get(name, {}).values(), tasks_only
+            service = name.removeprefix(TASKS_PREFIX)
+            yield _Meaning(service, self._named.get(service, {}).values())
+        yield _Meaning(name, self._hosts.get(name, {}).values(), is_host=True)
         service, _, last = name.rpartition(".")
         if last.isdecimal() and service in self._named:
-            yield [it for it in self._named[service].values() if not it.address or str(it.slot) == last], tasks_only
+            yield _Meaning(
+                service, [it for it in self._named[service].values() if not it.address or str(it.slot) == last]
+            )
         task = self._entries.get(last)
         if task is not None and task.task_name.casefold() == name:
-            yield (task,), tasks_only
+            yield _Meaning(task.service.casefold(), (task,))
+
+    def guess_stack(self, address: str) -> str:
+        """Return the likely stack of the container with this address, for when the engine does not say; empty if unknown.
+
+        A task that is still starting has no entry. Its stack is known only if the network has no other stack's services.
+        """
+        if address in self._at:
+            return self._at[address].stack
+        stacks = {entry.stack for entry in self._entries.values() if entry.service}
+        return stacks.pop() if len(stacks) == 1 else ""
 
     def _addresses(self, entry: Endpoint, served: frozenset[str]) -> tuple[str, ...]:
         """The task's addresses, or the virtual ones of its service if they are among `served`."""
@@ -271,19 +317,6 @@ class KnownNetwork:
         return NetworkChange(self.place.name, self.place, tuple(self._peers.values()), tuple(self._entries.values()))
 
 
-def addresses_for(stack: str, found: Sequence[Found]) -> tuple[str, ...] | None:
-    """What a name means to a container of this stack, "" for none, that is on networks where it leads to `found`.
-
-    The services of its own stack win, on whichever of its networks, even while none of their tasks runs. Otherwise the
-    first network that has the name counts, with all its services. None when no network has it.
-    """
-    own = [by_stack[stack] for by_stack in found if stack and stack in by_stack]
-    if own:
-        return own[0]
-    first = next(filter(None, found), None)
-    return None if first is None else tuple(dict.fromkeys(it for addresses in first.values() for it in addresses))
-
-
 class NameTable:
     """Names on this node's networks, as the resolver looks them up."""
 
@@ -291,8 +324,8 @@ class NameTable:
         self._networks: dict[str, KnownNetwork] = {}
         self._served: frozenset[str] = frozenset()
 
-    def find(self, network: str, name: str) -> Found:
-        """The addresses behind a name on a network, both in any case."""
+    def find(self, network: str, name: str) -> Claims:
+        """Return all claims to a name on a network, both in any case."""
         known = self._networks.get(network.casefold())
         return {} if known is None else known.find(name)
 
@@ -302,8 +335,14 @@ class NameTable:
         return "" if known is None else known.name_of(address)
 
     def lookup(self, network: str, name: str, stack: str = "") -> tuple[str, ...] | None:
-        """See `addresses_for`."""
-        return addresses_for(stack, [self.find(network, name)])
+        """Return what a name means to a container of `stack` that is on this network only; None for no such name."""
+        resolution = resolve(stack, [self.find(network, name)])
+        return None if resolution is None else resolution.addresses
+
+    def guess_stack(self, network: str, address: str) -> str:
+        """See `KnownNetwork.guess_stack`."""
+        known = self._networks.get(network.casefold())
+        return "" if known is None else known.guess_stack(address)
 
     def all(self) -> Collection[KnownNetwork]:
         return self._networks.values()

@@ -14,9 +14,10 @@ from swarm.model.addresses.subnets import NETWORK_PLUGIN, NetworkPlace, place_of
 from swarm.model.addresses.tunnels import tunnel_addresses
 from swarm.model.ids import NodeId
 from swarm.model.objects import Network, Task
-from swarm.model.specs import NetworkUse
+from swarm.model.specs import NetworkUse, ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.store.store import Store
+from swarm.plan.networks.stacks import find_stack
 from swarm.plan.networks.virtual import virtual_address_on
 from swarm.testing.doubles.bridges import Bridge, Bridges
 from swarm.testing.executor import SimulatedMachine, SimulatedTask
@@ -67,10 +68,21 @@ def _problem(store: Store, network: Network, place: NetworkPlace, others: set[No
         found = names.lookup(network.name, name)
         if found is None or set(found) != addresses or len(found) != len(addresses):
             return f"{name} is {found}, and to be {sorted(addresses)}"
+    for service in store.services():
+        for alias in _list_restricted_aliases(service.spec, network):
+            if names.lookup(network.name, alias, find_stack(service.spec)) is None:
+                return f"the alias {alias} of {service.spec.name} does not resolve for its own stack"
     known = names.get(network.name)
     entries = () if known is None else known.whole().entries
-    surplus = {name for entry in entries for name in entry.names()} - expected.keys()
+    public = {name for entry in entries for name in entry.names() if not entry.make_claim(name, 0).is_restricted}
+    surplus = public - expected.keys()
     return f"{sorted(surplus)} are names of nothing" if surplus else ""
+
+
+def _list_restricted_aliases(spec: ServiceSpec, network: Network) -> list[str]:
+    """Return the aliases on the network that only the service's own stack can rely on."""
+    uses = () if spec.confinement is None else spec.task.networks
+    return [alias for use in uses if use.name == network.name for alias in use.aliases]
 
 
 def _connection(store: Store, bridge: Bridge) -> tuple[NetworkPlace, frozenset[str] | None]:
@@ -107,7 +119,7 @@ def names_on(store: Store, network: Network) -> dict[str, set[str]]:
             if use.name == network.name:
                 own = service.spec.name
                 names.setdefault(f"tasks.{own}", set())
-                for name in (own, *use.aliases):
+                for name in (own, *(() if service.spec.confinement else use.aliases)):
                     names.setdefault(name, set()).update(virtual.get(own, ()))
     for task, use in _tasks(store, network):
         spec = store.spec_of(task)
@@ -118,7 +130,7 @@ def names_on(store: Store, network: Network) -> dict[str, set[str]]:
         if task.status.state is not TaskState.RUNNING:
             found = set()
         names.setdefault(f"tasks.{spec.name}", set()).update(found)
-        for name in (spec.name, *use.aliases):
+        for name in (spec.name, *(() if spec.confinement else use.aliases)):
             names.setdefault(name, set()).update(virtual.get(spec.name, found))
         if task.slot and found:
             names.setdefault(f"{spec.name}.{task.slot}", set()).update(found)

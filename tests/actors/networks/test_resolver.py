@@ -20,7 +20,7 @@ from swarm.actors.networks.dns import Code, addresses_reply, failure_reply, is_q
 from swarm.actors.networks.resolver import LISTEN_AGAIN_S, OUTSIDE_MAX, OUTSIDE_OF_ONE_MAX, Resolver
 from swarm.executors.abilities import Asker
 from swarm.model.addresses.subnets import NetworkPlace
-from swarm.plan.networks.names import Found
+from swarm.plan.networks.precedence import Claim, Claims
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.doubles.dns_client import AAAA, ANY, PTR, TXT, A, Reply, make_query, read_reply
 from swarm.testing.doubles.dns_net import MemoryDnsNet
@@ -38,8 +38,11 @@ class Tables:
 
     names: dict[str, dict[str, tuple[str, ...]]] = field(factory=dict)
 
-    def find(self, network: str, name: str) -> Found:
-        return {"": self.names[network][name]} if name in self.names[network] else {}
+    def find(self, network: str, name: str) -> Claims:
+        return {Claim(): self.names[network][name]} if name in self.names[network] else {}
+
+    def guess_stack(self, network: str, address: str) -> str:
+        return ""
 
     def name_of(self, network: str, address: str) -> str:
         return ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.plan.networks.names import Found, addresses_for
+from swarm.plan.networks.precedence import Found, addresses_for
 
 ADDRESSES = st.lists(st.integers(0, 9).map("10.64.0.{}".format), max_size=3, unique=True).map(tuple)
 NETWORKS = st.lists(st.dictionaries(st.sampled_from(["", "one", "two"]), ADDRESSES, max_size=3), max_size=3)

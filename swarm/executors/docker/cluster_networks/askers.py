@@ -15,6 +15,7 @@ from attrs import frozen
 
 from swarm.executors.abilities import Asker
 from swarm.executors.base import ExecutorError
+from swarm.executors.docker.config import LABEL_STACK
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.addresses.subnets import BRIDGE_PREFIX, bridge_name
 from swarm.model.labels import STACK_LABEL
@@ -102,10 +103,10 @@ class Askers:
 def asker_of(found: dict[str, Any]) -> Asker:
     names = found["NetworkSettings"]["Networks"]
     numbers = (name.removeprefix(BRIDGE_PREFIX) for name in names if name.startswith(BRIDGE_PREFIX))
-    host = found["HostConfig"]
+    host, labels = found["HostConfig"], found["Config"].get("Labels") or {}
     return Asker(
         frozenset(int(number) for number in numbers if number.isdecimal()),
         tuple(host.get("Dns") or ()),
         tuple(host.get("DnsSearch") or ()),
-        (found["Config"].get("Labels") or {}).get(STACK_LABEL, ""),
+        labels.get(LABEL_STACK) or labels.get(STACK_LABEL, ""),
     )

@@ -1,0 +1,25 @@
+"""Decides which stack a service belongs to when names are resolved. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.model.labels import STACK_LABEL
+from swarm.model.specs import ServiceSpec
+
+
+def belongs_to_stacks(name: str, stacks: Iterable[str]) -> bool:
+    """Return whether `name` is one of these lower-case stacks, or starts with one and an underscore."""
+    name = name.casefold()
+    return any(name == stack or name.startswith(f"{stack}_") for stack in stacks)
+
+
+def find_stack(spec: ServiceSpec) -> str:
+    """Return the stack of a service; empty if it has none.
+
+    A confined service always has one. Its label counts only if it names a stack of its author.
+    """
+    label = spec.labels.get(STACK_LABEL, "")
+    if spec.confinement is None or belongs_to_stacks(label, spec.confinement.stacks):
+        return label
+    return spec.confinement.stack
