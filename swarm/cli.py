@@ -7,13 +7,14 @@ it is typed, so that `swarm --help` costs no more than Typer.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, ClassVar
+from typing import Annotated, Any, ClassVar
 
+import click
 import typer
 
 from swarm.commands.local.hiding import hide_secrets
 from swarm.commands.streams import deliver_all
-from swarm.commands.tree.lazy import LazyCommand, LazyGroup
+from swarm.commands.tree.lazy import LazyCommand, LazyGroup, WholeLinesGroup
 
 EXIT_CODES = (
     "Exit codes: 0 done and converged; 1 refused or failed; 2 wrong usage; 3 not converged within --timeout, or no "
@@ -21,7 +22,23 @@ EXIT_CODES = (
 )
 
 
-class Root(LazyGroup):
+class ReportingGroup(WholeLinesGroup):
+    """Reports expected errors. It runs inside `LazyGroup.invoke`, which thus also sees a Ctrl-C that was in a group."""
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the typed command. An expected error that it does not handle ends it with a message instead of a traceback."""
+        try:
+            return super().invoke(ctx)
+        except (click.ClickException, click.Abort, click.exceptions.Exit):
+            raise  # `--help` ends this way, and must not pay for the import below
+        except (Exception, BaseExceptionGroup) as error:  # this supervises all commands
+            from swarm.commands.failures import exit_if_expected
+
+            exit_if_expected(error)
+            raise
+
+
+class Root(LazyGroup, ReportingGroup):
     """`swarm` itself."""
 
     branches: ClassVar[Mapping[str, LazyCommand]] = {

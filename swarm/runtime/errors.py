@@ -5,7 +5,8 @@ A `SwarmError` travels to the caller, on this node or another; the actor that ra
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from enum import StrEnum
 
 
@@ -87,3 +88,32 @@ class ActorFailed(Exception):
     def __init__(self, path: str, text: str) -> None:
         super().__init__(text)
         self.path = path
+
+
+def flatten_errors(error: BaseException) -> list[BaseException]:
+    """Return the exceptions in a group and its subgroups, in order. Any other exception is returned by itself."""
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
+    return [leaf for member in error.exceptions for leaf in flatten_errors(member)]
+
+
+def find_refusal(error: BaseException) -> SwarmError | None:
+    """Return the first `SwarmError` if the exception is one, or is a group of nothing else.
+
+    A nursery wraps even a single exception in a group, which `except SwarmError` does not catch. A group that also holds a bug or
+    a cancellation gives None, so that neither is lost.
+    """
+    errors = flatten_errors(error)
+    refusals = [each for each in errors if isinstance(each, SwarmError)]
+    return refusals[0] if len(refusals) == len(errors) else None
+
+
+@contextmanager
+def unwrapping_refusals() -> Iterator[None]:
+    """Raise a group that consists of `SwarmError`s as the first of them."""
+    try:
+        yield
+    except ExceptionGroup as group:
+        if (refusal := find_refusal(group)) is None:
+            raise
+        raise refusal from refusal.__cause__

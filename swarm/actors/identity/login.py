@@ -24,7 +24,7 @@ from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.home import SCHEME
 from swarm.ports.storage.logins import Login, load, save
-from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.errors import ErrorCode, SwarmError, unwrapping_refusals
 from swarm.wire.calls import Incoming
 from swarm.wire.client import LocalClient
 from swarm.wire.messages.people import LogIn, PersonCertificate, RenewLogin
@@ -40,16 +40,19 @@ async def log_in(
 ) -> Login:
     """The login of a person at the cluster whose manager is at this address. Raises `SwarmError`, which says what to do."""
     token = token_in(text)
-    async with open_net() as net, open_links(net, _Deaf(), clock=clock, entropy=entropy) as links:
-        dialler = AnonymousDialler(net, links)
-        root = await fetch_root(dialler, address, progress)
-        try:
-            check_root(token, root.pem)
-        except (TokenError, CertificateError) as error:
-            raise SwarmError(ErrorCode.DENIED, f"{address}: {error}") from None
-        key = new_key(entropy.bytes(KEY_RANDOM_BYTES))
-        dialler.trust(root.pem)
-        issued = await ask_trusted(dialler, address, root.cluster_id, LogIn(str(token), make_request(key)), progress)
+    with unwrapping_refusals():
+        async with open_net() as net, open_links(net, _Deaf(), clock=clock, entropy=entropy) as links:
+            dialler = AnonymousDialler(net, links)
+            root = await fetch_root(dialler, address, progress)
+            try:
+                check_root(token, root.pem)
+            except (TokenError, CertificateError) as error:
+                raise SwarmError(ErrorCode.DENIED, f"{address}: {error}") from None
+            key = new_key(entropy.bytes(KEY_RANDOM_BYTES))
+            dialler.trust(root.pem)
+            issued = await ask_trusted(
+                dialler, address, root.cluster_id, LogIn(str(token), make_request(key)), progress
+            )
     return _login(name, issued, key, (address, *issued.managers), clock)
 
 
