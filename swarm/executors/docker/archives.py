@@ -12,6 +12,7 @@ from attrs import define
 
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.connection.calls import EngineCalls, Hijacked, refusal
+from swarm.executors.docker.redaction import hide_mount_options
 from swarm.executors.programs import Copy, FileStat, Output, PlainStreams
 from swarm.http.client import BadAnswer
 from swarm.http.values import Response
@@ -83,7 +84,7 @@ class ArchiveIn(PlainStreams):
         text = await self._connection.rest()
         if status < 300:
             return 0
-        await output(f"{refusal(text)}\n".encode(), True)
+        await output(f"{hide_mount_options(refusal(text))}\n".encode(), True)
         return 1
 
     async def send(self, data: bytes) -> None:

@@ -6,16 +6,19 @@ container. So a new one costs three calls (create, start, inspect) besides a lis
 One that runs costs two to stop (kill, inspect), and then one to remove.
 
 Once the container may run, the engine's refusal to inspect, stop or remove it is not final: the call is repeated.
+
+The engine's messages may quote the login of a share, so every public coroutine is wrapped in `_redacting`.
 """
 
 from __future__ import annotations
 
 import math
-from functools import partial
-from typing import Any
+from collections.abc import Callable, Coroutine
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 from swarm.executors.base import ExecutorError, Exit, LogOptions, Running, TaskExited, TemporaryError, Workload
 from swarm.executors.docker.api_socket import links_archive, with_api_socket
@@ -48,6 +51,7 @@ from swarm.executors.docker.inspected import health_retries as health_retries  #
 from swarm.executors.docker.making import OwnContainer, Services
 from swarm.executors.docker.neighbours import refuse_second_writer
 from swarm.executors.docker.output import ContainerOutput, Pump
+from swarm.executors.docker.redaction import redact_logins
 from swarm.executors.docker.removal import insisting, remove_container
 from swarm.executors.first import first_of
 from swarm.executors.programs import Copy, FileStat, Program, RunningProgram
@@ -55,6 +59,10 @@ from swarm.model.objects import PortStatus
 from swarm.model.shares import named_shares
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
+from swarm.runtime.errors import flatten_errors
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 HEALTH_POLL_S = 2.0
 """Seconds between inspections of a container from its pause until its next successful probe."""
@@ -75,6 +83,25 @@ class Observation:
 Look = Observation  # the released name
 
 
+def _redacting(
+    method: Callable[Concatenate[DockerController, P], Coroutine[Any, Any, R]],
+) -> Callable[Concatenate[DockerController, P], Coroutine[Any, Any, R]]:
+    """Remove the logins of shares from the errors that a method of the controller raises."""
+
+    @wraps(method)
+    async def call(self: DockerController, /, *args: P.args, **options: P.kwargs) -> R:
+        try:
+            return await method(self, *args, **options)
+        except (ExecutorError, BaseExceptionGroup) as raised:
+            for error in flatten_errors(raised):
+                if isinstance(error, ExecutorError):
+                    # In place, because callers depend on the error's class and attributes.
+                    error.args = (self._redact(str(error)),)
+            raise
+
+    return call
+
+
 class DockerController:
     """The controller of one task; see `executors.base.Controller`."""
 
@@ -92,11 +119,13 @@ class DockerController:
         """It holds until its `changed` is set, or this controller creates or starts the container."""
 
     # --- starting --------------------------------------------------------------------------------------------------
+    @_redacting
     async def prepare(self) -> None:
         """Create the container, after pulling its image if necessary, and connect it to its networks."""
         self._last = None
         await self._own.prepare()
 
+    @_redacting
     async def start(self) -> Running:
         """Start the container. Returns once it runs, and is healthy if it has a health check."""
         made, self._own.made = self._own.made, ""
@@ -136,6 +165,7 @@ class DockerController:
                 listed = await self._engine.call(lambda api: api.containers(), is_read=True) if ports else ()
                 raise ExecutorError(start_refusal(str(error), ports, self._workload.hostname, listed)) from None
 
+    @_redacting
     async def wait(self) -> Exit:
         """How the container ended. Raises `TaskExited` if it was stopped because it had become unhealthy, or because its network
         had gone with another container."""
@@ -157,14 +187,12 @@ class DockerController:
                 return Exit(None, "its container was removed from outside swarm")
             if is_judged:
                 await self._refuse_unhealthy(found)
-            status = found["State"]["Status"]
-            if status in ENDED:
-                return exit_of(found["State"])
-            if status == CREATED:
-                return Exit(None, found["State"].get("Error") or "it was never started")
+            if found["State"]["Status"] in (*ENDED, CREATED):
+                return self._exit_of(found)
             await (self._wait_for_health_change(seen) if is_judged else seen.changed.wait())
 
     # --- stopping --------------------------------------------------------------------------------------------------
+    @_redacting
     async def shutdown(self) -> Exit:
         """Send the stop signal, wait for the grace period, then kill the container."""
         found = (await self._known()).found
@@ -176,6 +204,7 @@ class DockerController:
         await self.terminate()
         return await self._end()
 
+    @_redacting
     async def terminate(self) -> None:
         """Kill the container, and return once the engine has noticed its end."""
         found = (await self._observe()).found
@@ -187,6 +216,7 @@ class DockerController:
         if waiting.cancelled_caught:
             raise TemporaryError(f"container {self._name} was killed and still runs; its processes may wait for a disk")
 
+    @_redacting
     async def remove(self) -> None:
         """Kill and remove the container with its anonymous volumes. Named volumes stay."""
         self._services.warnings.pop(self._workload.task_id, None)
@@ -200,16 +230,30 @@ class DockerController:
         return ContainerOutput(partial(self._start_reading, options), is_joined=options.joined)
 
     # --- what users do inside ----------------------------------------------------------------------------------------
+    @_redacting
     async def run_program(self, program: Program) -> RunningProgram:
         return await self._services.programs.run(self._name, program)
 
+    @_redacting
     async def copy(self, copy: Copy) -> RunningProgram:
         return await open_archive(self._services.programs.engine, self._name, copy)
 
+    @_redacting
     async def file_stat(self, path: str) -> FileStat | None:
         return await file_stat(self._services.programs.engine, self._name, path)
 
     # --- helpers ---------------------------------------------------------------------------------------------------
+    def _redact(self, text: str) -> str:
+        return redact_logins(text, self._workload, self._spec.mounts)
+
+    def _exit_of(self, found: dict[str, Any]) -> Exit:
+        """Return how an inspected container ended. The engine keeps the error of a failed start, even across restarts."""
+        state = found["State"]
+        exit = (
+            Exit(None, state.get("Error") or "it was never started") if state["Status"] == CREATED else exit_of(state)
+        )
+        return evolve(exit, detail=self._redact(exit.detail))
+
     def _gone(self) -> ExecutorError:
         return ExecutorError(f"container {self._name} is gone: it was removed from outside swarm")
 
@@ -237,7 +281,7 @@ class DockerController:
                 raise ExecutorError(f"container {self._name} was removed from outside swarm before it was healthy")
             await self._refuse_unhealthy(found, is_starting=True)
             if found["State"]["Status"] in ENDED:
-                exit = exit_of(found["State"])
+                exit = self._exit_of(found)
                 if exit.code == 0:
                     return  # a job may be done before its first probe
                 raise TaskExited(f"it ended with exit code {exit.code} before it was healthy", exit)
