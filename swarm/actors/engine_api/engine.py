@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
+from contextlib import aclosing, suppress
 from typing import Any, TypeAlias
 
 import trio
@@ -20,6 +20,7 @@ from swarm.actors.engine_api.versions import Version, read_version, version_text
 from swarm.http.client import BadAnswer, fetch, read
 from swarm.http.values import (
     Answer,
+    Body,
     Handler,
     Headers,
     HijackedConnection,
@@ -39,6 +40,8 @@ LOST = Refusal(503, "the Docker Engine of this node ended the connection")
 
 HOP_HEADERS = ("connection", "content-length", "date", "transfer-encoding")
 """Headers that belong to one connection. The server sets its own."""
+_ATTACHED = (b"101", b"200")
+"""The statuses with which the engine starts an exec process, with and without an upgrade."""
 
 Dial: TypeAlias = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
 """Connects to the engine; None when there is none, or it does not answer."""
@@ -84,7 +87,7 @@ class EngineBackend:
         method: str,
         target: str,
         headers: Headers = (),
-        body: bytes = b"",
+        body: bytes | AsyncIterable[bytes] = b"",
         timeout_s: float | None = ASK_TIMEOUT_S,
     ) -> Got | Refusal:
         """The complete answer to one request. `timeout_s` is None for no limit."""
@@ -103,7 +106,9 @@ class EngineBackend:
         got = await self.ask("GET", target)
         return got.value if isinstance(got, Got) and got.status == 200 else None
 
-    async def open(self, method: str, target: str, headers: Headers = (), body: bytes = b"") -> Response | Refusal:
+    async def open(
+        self, method: str, target: str, headers: Headers = (), body: bytes | AsyncIterable[bytes] = b""
+    ) -> Response | Refusal:
         """The answer to one request, with a body that is read as it arrives."""
         stream = await self._dial()
         if stream is None:
@@ -151,6 +156,71 @@ class EngineBackend:
                     await _join(client, stream, both=_is_upgrade(request))
 
         return Takeover(run)
+
+    async def forward(self, request: HttpRequest, *, has_stdin: bool = False) -> Answer:
+        """Let the engine answer a request that was rebuilt here. Unlike `hand_over`, withhold what the client sends next.
+
+        With `has_stdin`, those bytes are the input of an exec process. They are copied only after the engine has accepted
+        the request, so that it can never parse them as another one.
+        """
+        body = await request.body.read()
+        if isinstance(body, Refusal):
+            return body
+        await self.target(request)
+        stream = await self._dial()
+        if stream is None:
+            return NO_ENGINE
+
+        async def run(client: HijackedConnection) -> None:
+            async with stream:
+                with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                    await stream.send_all(head_for_engine(request, self.speaks, body) + body)
+                    is_attached = has_stdin and await _relay_status(stream, client) in _ATTACHED
+                    source = client if is_attached else _Muted(client)
+                    await _join(source, stream, both=is_attached and _is_upgrade(request))
+
+        return Takeover(run)
+
+    async def upload(self, request: HttpRequest, archive: Body) -> Answer:
+        """Send a rebuilt request with a tar archive as its body, in chunks that are framed here."""
+
+        async def read_chunks() -> AsyncGenerator[bytes, None]:
+            while part := await archive.receive():
+                if isinstance(part, Refusal):
+                    raise BadAnswer(part.text)
+                yield part
+
+        headers = (("Content-Type", "application/x-tar"),)
+        async with aclosing(read_chunks()) as chunks:
+            got = await self.ask(request.method, await self.target(request), headers, chunks, timeout_s=None)
+        return got.response if isinstance(got, Got) else got
+
+
+@frozen
+class _Muted:
+    """A client's connection from which only the end of the input is passed on, since that ends the engine's streams."""
+
+    client: HijackedConnection
+
+    async def receive_some(self, size_max: int | None = None) -> bytes:
+        while await self.client.receive_some(size_max):
+            pass
+        return b""
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await self.client.send_all(data)
+
+    async def send_eof(self) -> None:
+        await self.client.send_eof()
+
+
+async def _relay_status(engine: trio.abc.HalfCloseableStream, client: HijackedConnection) -> bytes:
+    """Copy the beginning of the engine's answer to the client, and return its status code."""
+    start = b""
+    while len(start) < len(b"HTTP/1.1 200") and (data := await engine.receive_some(CHUNK_BYTES)):
+        start += data
+    await client.send_all(start)
+    return start.partition(b" ")[2][:3]
 
 
 def target_for_engine(request: HttpRequest, speaks: Version | None) -> str:

@@ -1,27 +1,38 @@
 """Answers the requests of one person's connection to Docker's API, as `rights.py` has it.
 
 An admin gets what the manager's own socket answers. Others get the cluster's part, and of engines only the containers of tasks.
-All changes become the messages that `swarm` sends, in the person's name.
+All changes become the messages that `swarm` sends, in the person's name. What others send never reaches an engine:
+`rebuild.py` makes a new request from the fields that were checked.
 """
 
 from __future__ import annotations
 
 import json
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing
 from typing import Any
 from urllib.parse import unquote
 
-from attrs import define, evolve, field
+from attrs import define, evolve, field, frozen
 
 from swarm.actors.control.permissions import permit, person_of, require_own
 from swarm.actors.engine_api.cluster.answers import is_on
-from swarm.actors.engine_api.elsewhere import PROGRAMS_MAX, Elsewhere, in_container
+from swarm.actors.engine_api.elsewhere import PROGRAMS_MAX, Elsewhere
 from swarm.actors.engine_api.engine import Got
 from swarm.actors.engine_api.front import Front
+from swarm.actors.engine_api.people.rebuild import (
+    BODY_BYTES_MAX,
+    EXEC_CREATE,
+    EXEC_START,
+    REGISTRY_LOGIN,
+    Parser,
+    build_program,
+    parse_fields,
+    rebuild_request,
+)
 from swarm.actors.engine_api.people.rights import Way, admit
-from swarm.actors.engine_api.people.seen import MARK, is_seen_event, seen
+from swarm.actors.engine_api.people.seen import MARK, filter_container, is_seen_event, seen
 from swarm.actors.engine_api.refusals import refusal_of
 from swarm.actors.engine_api.versions import wrong_version
 from swarm.ca.identity import Peer
@@ -29,33 +40,42 @@ from swarm.docker_api.containers import containers
 from swarm.docker_api.filters import read_filters
 from swarm.executors.programs import Copy, Program
 from swarm.http.client import BadAnswer, read
-from swarm.http.values import Answer, HttpRequest, ReadBody, Refusal, Response, json_of, json_response
-from swarm.model.ids import TaskId
+from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_of, json_response
+from swarm.model.ids import Instant, TaskId
 from swarm.model.objects import Task
-from swarm.model.people import Access, Person, owns
+from swarm.model.people import Person
 from swarm.model.quote import brief
+from swarm.model.store.view import StoreView
 from swarm.plan.programs import command_text
-from swarm.runtime.errors import SwarmError
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.programs import RunProgram
 
-NO_MOUNTS: dict[str, Any] = {"Mounts": [], "HostConfig": {}}
-"""In an inspected container of others, whose mounts name its secrets."""
+
+@frozen
+class _Exec:
+    """An exec instance, and the request that authorized it."""
+
+    owner: tuple[str, Instant]
+    """The user's name and creation time. A later user of the same name does not inherit the instance."""
+    request: RunProgram
 
 
 @define(eq=False)
 class Programs:
-    """Who has made which program, so that nobody reads another's. The latest ones."""
+    """Remembers who created the latest exec instances, so that nobody else starts or inspects them."""
 
     elsewhere: Elsewhere
-    _owners: OrderedDict[str, str] = field(factory=OrderedDict)
+    _instances: OrderedDict[str, _Exec] = field(factory=OrderedDict)
 
-    def own(self, program: str, person: Person) -> None:
-        self._owners[program] = person.name
-        if len(self._owners) > PROGRAMS_MAX:
-            self._owners.popitem(last=False)
+    def add(self, exec_id: str, person: Person, request: RunProgram) -> None:
+        self._instances[exec_id] = _Exec((person.name, person.created_at), request)
+        if len(self._instances) > PROGRAMS_MAX:
+            self._instances.popitem(last=False)
 
-    def is_of(self, program: str, person: Person) -> bool:
-        return self._owners.get(program) == person.name
+    def find_request(self, exec_id: str, person: Person) -> RunProgram | None:
+        """Return the request with which this user created the instance, or None if they did not."""
+        found = self._instances.get(exec_id)
+        return found.request if found is not None and found.owner == (person.name, person.created_at) else None
 
 
 @define(eq=False)
@@ -78,18 +98,30 @@ class PersonsFront:
         return self.front.dressed(answer)
 
     async def _answer(self, request: HttpRequest) -> Answer:
-        person = person_of(await self.programs.elsewhere.cluster.view(), self.peer)
+        view = await self.programs.elsewhere.cluster.view()
+        person = person_of(view, self.peer)
         entry = admit(person, request.method, request.path)
-        is_admin, way = person.access is Access.ADMIN, None if entry is None else entry.way
-        if way is Way.TASK and (found := await self._in_task(request, person, is_admin)) is not None:
-            return found
-        if way is Way.PROGRAM and (found := await self._program(request, person, is_admin)) is not None:
-            return found
-        if entry is None or is_admin or way is Way.NODE:
+        if entry is None:  # an admin
             return await self.front.choose(request)
-        if way is Way.CONTAINERS:
-            return await self._containers(request)
-        return await _seen(person, entry.pattern, await self.front.ask_cluster(request))
+        match entry.way:
+            case Way.TASK:
+                return await self._answer_for_task(request, entry.pattern, view, person)
+            case Way.PROGRAM:
+                return await self._answer_for_exec(request, entry.pattern, view, person)
+            case Way.ENGINE:
+                return await self._ask_own_engine(request, entry.pattern)
+            case Way.NODE:
+                return await self.front.choose(rebuild_request(request, entry.pattern))
+            case Way.CONTAINERS:
+                return await self._containers(request)
+            case Way.CLUSTER:
+                return await _seen(person, entry.pattern, await self.front.ask_cluster(request))
+
+    async def _ask_own_engine(self, request: HttpRequest, pattern: str) -> Answer:
+        """Answer a request about images or registries."""
+        name = unquote("/".join(request.path.split("/")[2:-1]))
+        fields = await _read_fields(request, REGISTRY_LOGIN) if pattern == "/auth" else None
+        return await self.programs.elsewhere.own.forward(rebuild_request(request, pattern, name, fields))
 
     async def _containers(self, request: HttpRequest) -> Answer:
         filters = read_filters(request.value("filters"), "id", "name", "label", "status")
@@ -100,53 +132,64 @@ class PersonsFront:
         return json_response(found[: int(limit)] if limit.isdecimal() and int(limit) else found)
 
     # --- containers of tasks -----------------------------------------------------------------------------------------
-    async def _in_task(self, request: HttpRequest, person: Person, is_admin: bool) -> Answer | None:
-        """What the task's engine answers. None for an admin's request about another container."""
+    async def _answer_for_task(self, request: HttpRequest, pattern: str, view: StoreView, person: Person) -> Answer:
+        """Answer a request about a task's container. The engine gets the ID of the container that was authorized."""
         elsewhere, name = self.programs.elsewhere, unquote(request.path.split("/")[2])
         task = await elsewhere.task(name)
         if task is None:
-            return None if is_admin else Refusal(404, f"No such container: {brief(name)} is none of a running task")
-        request, verb = in_container(request, task), request.path.rpartition("/")[2]
+            return Refusal(404, f"No such container: {brief(name)} does not belong to a running task")
+        verb = pattern.rpartition("/")[2]
         if verb == "exec":
-            return await self._make_program(request, person, task)
-        view = await elsewhere.cluster.view()
-        if verb in ("archive", "top"):  # the latter takes options of `ps`, which shows variables, too
-            path = request.value("path")
-            permit(view, person, RunProgram(task.id, Copy(path, is_written=request.method == "PUT"), ""))
-        service = view.service(task.service_id)
-        if verb != "json" or (service is not None and owns(person, service.spec.name)):
-            return await elsewhere.engine_of(task.node_id).hand_over(request)
-        engine = elsewhere.engine_of(task.node_id)
-        got = await engine.ask("GET", await engine.target(request))
-        if not isinstance(got, Got) or got.status != 200:
-            return got.response if isinstance(got, Got) else got
-        return json_response(got.value | NO_MOUNTS)
+            return await self._create_exec(request, pattern, task, view, person)
+        rebuilt, engine = rebuild_request(request, pattern, task.status.handle), elsewhere.engine_of(task.node_id)
+        if verb == "json":
+            got = await engine.ask("GET", await engine.target(rebuilt))
+            if not isinstance(got, Got) or got.status != 200:
+                return got.response if isinstance(got, Got) else got
+            return json_response(filter_container(person, view.spec_of(task), got.value))
+        if verb == "top":  # command lines may contain secrets
+            permit(view, person, RunProgram(task.id, Program(("ps",)), ""))
+        if verb == "archive":
+            copy = Copy(rebuilt.value("path"), request.method == "PUT", rebuilt.value("copyUIDGID") == "1")
+            permit(view, person, RunProgram(task.id, copy, ""))
+            if copy.is_written:
+                return await engine.upload(rebuilt, request.body)
+        return await engine.forward(rebuilt)
 
-    async def _make_program(self, request: HttpRequest, person: Person, task: Task) -> Answer:
-        body = await request.body.read()
-        if isinstance(body, Refusal):
-            return body
-        try:
-            wanted = json.loads(body)
-            command = tuple(map(str, wanted["Cmd"]))
-            program = Program(command, privileged=bool(wanted.get("Privileged")))
-        except (ValueError, RecursionError, KeyError, TypeError, AttributeError):
-            return Refusal(400, "the request's body names no command: Cmd is a list of texts")
-        elsewhere = self.programs.elsewhere
-        permit(await elsewhere.cluster.view(), person, RunProgram(task.id, program, ""))
-        made = await elsewhere.make_program(evolve(request, body=ReadBody(body)), task.node_id)
+    async def _create_exec(
+        self, request: HttpRequest, pattern: str, task: Task, view: StoreView, person: Person
+    ) -> Answer:
+        fields = await _read_fields(request, EXEC_CREATE)
+        program = build_program(fields)
+        wanted = RunProgram(task.id, program, "")
+        permit(view, person, wanted)
+        rebuilt = rebuild_request(request, pattern, task.status.handle, fields)
+        made = await self.programs.elsewhere.make_program(rebuilt, task.node_id)
         if isinstance(made, Response) and made.status < 300:
-            self.programs.own(json_of(made)["Id"], person)
-            self.note(task.id, command_text(command))
+            self.programs.add(json_of(made)["Id"], person, wanted)
+            self.note(task.id, command_text(program.command))
         return made
 
-    async def _program(self, request: HttpRequest, person: Person, is_admin: bool) -> Answer | None:
-        """What the engine answers in which this person has made the program."""
-        elsewhere, program = self.programs.elsewhere, request.path.split("/")[2]
-        node_id = elsewhere.programs.get(program) if self.programs.is_of(program, person) else None
-        if node_id is not None:
-            return await elsewhere.engine_of(node_id).hand_over(request)
-        return None if is_admin else Refusal(404, f"No such exec instance: {brief(program)}")
+    async def _answer_for_exec(self, request: HttpRequest, pattern: str, view: StoreView, person: Person) -> Answer:
+        """Start, resize or inspect an exec instance that this user has created."""
+        elsewhere, exec_id = self.programs.elsewhere, request.path.split("/")[2]
+        wanted, node_id = self.programs.find_request(exec_id, person), elsewhere.programs.get(exec_id)
+        if wanted is None or node_id is None:
+            return Refusal(404, f"No such exec instance: {brief(exec_id)}")
+        engine = elsewhere.engine_of(node_id)
+        if pattern != "/exec/{id}/start":
+            return await engine.forward(rebuild_request(request, pattern, exec_id))
+        permit(view, person, wanted)  # the instance outlives the rights with which it was created
+        fields = await _read_fields(request, EXEC_START)
+        rebuilt = rebuild_request(request, pattern, exec_id, fields)
+        return await engine.forward(rebuilt, has_stdin=not fields.get("Detach"))
+
+
+async def _read_fields(request: HttpRequest, known: Mapping[str, Parser]) -> dict[str, Any]:
+    body = await request.body.read(BODY_BYTES_MAX)
+    if isinstance(body, Refusal):
+        raise SwarmError(ErrorCode.INVALID, body.text)
+    return parse_fields(body, known)
 
 
 async def _seen(person: Person, pattern: str, answer: Answer) -> Answer:

@@ -25,7 +25,9 @@ class Way(Enum):
     CLUSTER = auto()
     """The cluster alone."""
     NODE = auto()
-    """The manager, as on its own socket: cluster, engine or both."""
+    """The manager, as on its own socket, from the cluster and what it asks its engine."""
+    ENGINE = auto()
+    """The manager's engine."""
     CONTAINERS = auto()
     """The cluster's tasks, as a list of containers."""
     TASK = auto()
@@ -95,10 +97,10 @@ TABLE = (
     Entry("POST", "/exec/{id}/resize", programs.RunProgram, Way.PROGRAM),
     Entry("GET", "/exec/{id}/json", programs.RunProgram, Way.PROGRAM),
     # --- images, as far as services need them
-    Entry("GET", "/images/json", images.ListImages, Way.NODE),
-    Entry("GET", "/images/{name...}/json", images.ListImages, Way.NODE),
-    Entry("GET", "/distribution/{name...}/json", control.CreateService, Way.NODE),
-    Entry("POST", "/auth", control.CreateService, Way.NODE),
+    Entry("GET", "/images/json", images.ListImages, Way.ENGINE),
+    Entry("GET", "/images/{name...}/json", images.ListImages, Way.ENGINE),
+    Entry("GET", "/distribution/{name...}/json", control.CreateService, Way.ENGINE),
+    Entry("POST", "/auth", control.CreateService, Way.ENGINE),
 )
 OF_MACHINE = frozenset({"/swarm/init", "/swarm/join", "/swarm/leave", "/swarm/unlock"})
 """They concern one machine, so nobody may ask for them from another one."""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import posixpath
 from typing import Any
 
 from swarm.model.people import Person, owns
+from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.plan.narration import Subject
 
 MARK = b'"SecretName"'
 """A service or task without this text names no secret."""
+_MOUNT_FIELDS = frozenset({"Type", "Source", "Target", "ReadOnly", "BindOptions", "TmpfsOptions"})
 
 
 def seen(person: Person, pattern: str, value: Any) -> Any:
@@ -30,6 +33,25 @@ def seen(person: Person, pattern: str, value: Any) -> Any:
 def is_seen_event(person: Person, event: dict[str, Any]) -> bool:
     """Whether this person sees an event."""
     return event["Type"] != Subject.SECRET or owns(person, event["Actor"]["Attributes"]["name"])
+
+
+def filter_container(person: Person, spec: ServiceSpec | None, container: dict[str, Any]) -> dict[str, Any]:
+    """Return an inspected container without the mounts of secrets and the options of volume drivers.
+
+    A secret's mount contains its name, and an admin may have granted one of another stack. The options of a share contain
+    its password. Only the owner of the service sees the mounts that its spec declares, and the host configuration.
+    """
+    if spec is None or not owns(person, spec.name) or not isinstance(spec.task.runtime, ContainerSpec):
+        return container | {"Mounts": [], "HostConfig": {}}
+    declared = {posixpath.normpath(mount.target) for mount in spec.task.runtime.mounts}
+    host = container.get("HostConfig") or {}
+    requested = [
+        {key: value for key, value in mount.items() if key in _MOUNT_FIELDS}
+        for mount in host.get("Mounts") or ()
+        if posixpath.normpath(mount["Target"]) in declared
+    ]
+    mounted = [mount for mount in container.get("Mounts") or () if mount["Destination"] in declared]
+    return container | {"Mounts": mounted, "HostConfig": host | {"Mounts": requested, "Binds": None}}
 
 
 def _service(person: Person, service: dict[str, Any]) -> dict[str, Any]:

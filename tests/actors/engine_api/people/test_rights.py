@@ -80,5 +80,5 @@ def test_other_spellings_are_for_admins_alone(path: str) -> None:
 
 
 def test_no_engine_is_reached_by_a_change_of_somebody_who_is_no_admin() -> None:
-    changing = {entry.pattern for entry in TABLE if entry.way is Way.NODE and entry.method != "GET"}
+    changing = {entry.pattern for entry in TABLE if entry.way in (Way.NODE, Way.ENGINE) and entry.method != "GET"}
     assert changing == {"/auth"}
