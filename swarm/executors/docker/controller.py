@@ -28,6 +28,7 @@ from swarm.executors.docker.companions import companion_of
 from swarm.executors.docker.config import (
     LABEL_CLUSTER_ID,
     host_ports,
+    stack_network_name,
     stop_grace_s,
 )
 from swarm.executors.docker.connection.engine import EngineRefused
@@ -138,6 +139,7 @@ class DockerController:
                 made = found["Id"]
         if made:
             await self._services.networks.get_ready(self._workload.networks, self._spec.dns_options)
+            await self._services.stack_bridges.ensure(stack_network_name(self._workload))
             await self._start(made)
         seen = await self._observe()
         if seen.found is not None and has_health_check(seen.found):
@@ -224,6 +226,7 @@ class DockerController:
         if found is not None:
             await remove_container(self._engine, found["Id"], found["Config"]["Labels"])
         self._services.changes.notify(self._workload.task_id)
+        await self._services.stack_bridges.release(stack_network_name(self._workload))
 
     def logs(self, options: LogOptions) -> ContainerOutput:
         """The container's output. Following waits for its start, and ends with it."""

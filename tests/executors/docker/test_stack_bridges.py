@@ -120,7 +120,26 @@ async def test_confined_container_reaches_only_its_own_stack(machine: Machine) -
         async with started(executor, sidecar) as beside:
             assert await asked(machine, beside, running["shop1"].published_at) == running["shop2"].published_at
     await executor.disconnect(backend.number)
-    await StackBridges(machine.engine, NODE, "").sweep()
+    assert list_bridges(machine) == []
+
+
+@needs_engine
+async def test_bridge_that_was_pruned_before_the_start_is_created_again(machine: Machine) -> None:
+    controller = machine.executor(NODE).controller(confine(workload(), "shop"))
+    await controller.prepare()
+    machine.docker("network", "prune", "--force")
+    assert list_bridges(machine) == []
+    assert (await controller.start()).published_at
+    await controller.remove()
+    assert list_bridges(machine) == []
+
+
+@needs_engine
+async def test_bridge_is_removed_with_a_task_that_never_got_a_container(machine: Machine) -> None:
+    controller = machine.executor(NODE).controller(confine(workload(), "shop", dir="relative"))
+    with pytest.raises(ExecutorError):
+        await controller.prepare()
+    await controller.remove()
     assert list_bridges(machine) == []
 
 
