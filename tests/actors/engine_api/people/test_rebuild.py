@@ -190,7 +190,9 @@ def test_inspected_container_shows_no_share_password_and_no_secret_name() -> Non
     secret = {"Type": "bind", "Source": "/run/x/blog_key", "Target": "/run/secrets/blog_key"}
     mounted = [{"Destination": one["Target"]} for one in (share, secret)]
     container = {"Id": "c", "Mounts": mounted, "HostConfig": {"Mounts": [share, secret], "Memory": 1}}
-    spec = ServiceSpec("shop_web", TaskSpec(ContainerSpec("nginx", mounts=(Mount(type=MountType.VOLUME, source="", target="/data"),))))
+    spec = ServiceSpec(
+        "shop_web", TaskSpec(ContainerSpec("nginx", mounts=(Mount(type=MountType.VOLUME, source="", target="/data"),)))
+    )
     assert filter_container(Person("anna", Access.DEPLOYER, ("shop",)), spec, container) == {
         "Id": "c",
         "Mounts": [{"Destination": "/data"}],
