@@ -47,10 +47,22 @@ def circle_with(view: StoreView, spec: ServiceSpec) -> list[str]:
 
 def in_start_order(needs: Mapping[str, Iterable[str]]) -> list[list[str]]:
     """The services in groups: each group needs only earlier ones. Those of a circle come last, together."""
-    left = {name: {one for one in found if one in needs} - {name} for name, found in needs.items()}
+    # Kahn's algorithm, one level at a time.
+    position = {name: index for index, name in enumerate(needs)}
+    unstarted = {name: {one for one in found if one in needs} - {name} for name, found in needs.items()}
+    dependents: dict[str, list[str]] = {name: [] for name in needs}
+    for name, found in unstarted.items():
+        for needed in found:
+            dependents[needed].append(name)
     groups: list[list[str]] = []
-    while left:
-        group = [name for name, needed in left.items() if not needed & left.keys()] or list(left)
-        groups.append(group)
-        left = {name: needed for name, needed in left.items() if name not in group}
-    return groups
+    ready = [name for name, found in unstarted.items() if not found]
+    while ready:
+        groups.append(sorted(ready, key=position.__getitem__))
+        ready = []
+        for name in groups[-1]:
+            for dependent in dependents[name]:
+                unstarted[dependent].remove(name)
+                if not unstarted[dependent]:
+                    ready.append(dependent)
+    blocked = [name for name, found in unstarted.items() if found]
+    return [*groups, blocked] if blocked else groups

@@ -15,11 +15,12 @@ from swarm.model.changes import Advance, Change
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, RevisionNumber, ServiceId
 from swarm.model.objects import NEVER, Node, Service, Task, TaskStatus
-from swarm.model.specs import ServiceSpec
+from swarm.model.specs import Dependency
 from swarm.model.states import HALTED, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.order.completed_jobs import CompletedJobs
 from swarm.plan.order.waits import Conditions, Hindrance
 from swarm.plan.services.revise import revise
 
@@ -28,14 +29,38 @@ _FOLLOWED = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 
 
 @define
-class Watched:
-    """The planner's memory: the services that something waits for. Changed in place, and rebuilt by each plan."""
+class _Subscriptions:
+    """A many-to-many index between services and the lowercase names that they watch."""
 
     names: dict[ServiceId, frozenset[str]] = field(factory=dict)
-    """For each service that comes after others: their names in lower case, and while tasks wait, also the names that count for
-    these."""
-    ids: dict[ServiceId, frozenset[ServiceId]] = field(factory=dict)
-    """For each service with tasks that wait: the services that they wait for, as far as these exist."""
+    _subscribers: dict[str, set[ServiceId]] = field(factory=dict)
+
+    def replace(self, id: ServiceId, dependencies: Iterable[Dependency]) -> None:
+        """Make the service watch exactly these dependencies."""
+        for name in self.names.pop(id, ()):
+            self._subscribers[name].remove(id)
+            if not self._subscribers[name]:
+                del self._subscribers[name]
+        if names := frozenset(needed.service.casefold() for needed in dependencies):
+            self.names[id] = names
+            for name in names:
+                self._subscribers.setdefault(name, set()).add(id)
+
+    def find(self, names: Iterable[str]) -> set[ServiceId]:
+        """Return the services that watch any of these names."""
+        return {id for name in names for id in self._subscribers.get(name, ())}
+
+
+@define
+class Watched:
+    """The planner's memory: which services to plan again after an event. It is changed in place."""
+
+    declared: _Subscriptions = field(factory=_Subscriptions)
+    """The direct dependencies of each service's current spec."""
+    waiting: _Subscriptions = field(factory=_Subscriptions)
+    """The direct dependencies of each service's waiting tasks, which may belong to earlier revisions."""
+    jobs: CompletedJobs = field(factory=CompletedJobs)
+    """Leads from a service to those that wait for it through completed jobs. Empty while no task waits."""
     aside: frozenset[str] = frozenset()
     led_since: Instant | None = None
     """When this leader planned first."""
@@ -64,16 +89,22 @@ class OrderPlanner:
         after = event.after
         match event.object:
             case Task() as task:
-                found = {id for id, needed in memory.ids.items() if task.service_id in needed} if memory.ids else set()
+                name = memory.jobs.names.get(task.service_id)
+                found = set() if name is None else memory.waiting.find(memory.jobs.invalidate(name))
                 if isinstance(after, Task) and after.waits_for and event.alters(Task, _states):
                     found.add(after.service_id)
-                return found
+                return sorted(found)
             case Service() as service:
                 name = service.spec.name.casefold()
-                found = {id for id, names in memory.names.items() if name in names} if memory.names else set()
-                return found | {service.id} if service.spec.after or service.id in memory.names else found
-            case Node() if memory.ids and event.alters(Node, _presence):
-                return tuple(memory.ids)
+                found = memory.declared.find([name]) | memory.waiting.find(memory.jobs.invalidate(name))
+                if service.spec.after or service.id in memory.declared.names or service.id in memory.waiting.names:
+                    found.add(service.id)
+                if after is None:
+                    memory.jobs.names.pop(service.id, None)
+                return sorted(found)
+            case Node() if memory.waiting.names and event.alters(Node, _presence):
+                memory.jobs = CompletedJobs()
+                return tuple(memory.waiting.names)
         return ()
 
     def plan(self, view: StoreView, keys: Collection[str], memory: Watched, now: Instant, ids: Ids) -> Plan[Watched]:
@@ -82,20 +113,21 @@ class OrderPlanner:
         wake: dict[str, Instant] = {}
         memory.led_since = min(memory.led_since or now, now)
         for key in map(ServiceId, keys):
-            memory.names.pop(key, None)
-            memory.ids.pop(key, None)
+            memory.declared.replace(key, ())
+            memory.waiting.replace(key, ())
             service = view.service(key)
             if service is None or key in memory.aside:
                 continue
             with about(key):
-                if service.spec.after:
-                    memory.names[key] = frozenset(needed.service.casefold() for needed in service.spec.after)
+                memory.declared.replace(key, service.spec.after)
                 if group := _follow(view, service, now):
                     groups.append(group)
-                conditions = Conditions(view, now, memory.led_since if self._is_new_leader else NEVER)
+                conditions = Conditions(view, now, memory.led_since if self._is_new_leader else NEVER, jobs=memory.jobs)
                 groups += [(change,) for change in _release(service, memory, conditions)]
                 if conditions.again_at is not None:
                     wake[key] = conditions.again_at
+        if not memory.waiting.names:
+            memory.jobs = CompletedJobs()
         return Plan(memory, tuple(groups), wake)
 
 
@@ -111,32 +143,17 @@ def _release(service: Service, memory: Watched, conditions: Conditions) -> Itera
     """What changes for the service's tasks that wait."""
     view = conditions.view
     known: dict[RevisionNumber, Hindrance] = {}
+    dependencies: list[Dependency] = []
     for task in view.tasks_of_service(service.id):
         if not task.waits_for or not task.is_live or task.status.state.is_terminal:
             continue
         if task.revision not in known:
             spec = view.spec_of(task) or service.spec
             known[task.revision] = conditions.hindrance_of(spec)
-            names, ids = _all_needed(view, spec)
-            memory.names[service.id] = memory.names.get(service.id, frozenset()) | names
-            memory.ids[service.id] = memory.ids.get(service.id, frozenset()) | ids
+            dependencies += spec.after
         if change := _next_of(task, known[task.revision], conditions.now):
             yield change
-
-
-def _all_needed(view: StoreView, spec: ServiceSpec) -> tuple[frozenset[str], frozenset[ServiceId]]:
-    """What counts for this service: those that it comes after, and what these come after. By name, since some may be missing,
-    and the ids of those that exist."""
-    names: set[str] = set()
-    ids: set[ServiceId] = set()
-    ahead = [spec]
-    while ahead:
-        for name in {needed.service.casefold() for needed in ahead.pop().after} - names:
-            names.add(name)
-            if (service := view.service_named(name)) is not None:
-                ids.add(service.id)
-                ahead.append(service.spec)
-    return frozenset(names), frozenset(ids)
+    memory.waiting.replace(service.id, dependencies)
 
 
 def _next_of(task: Task, found: Hindrance, now: Instant) -> Advance | None:

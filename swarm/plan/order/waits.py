@@ -11,13 +11,14 @@ from collections.abc import Iterable
 
 from attrs import define, field, frozen
 
-from swarm.model.ids import Instant, ServiceId
+from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service, Task
 from swarm.model.runs import Run, RunState
 from swarm.model.specs import Dependency, Replicated, ServiceSpec, StartCondition
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.liveness import FINDING_PERIOD_S_MIN, FINDING_PERIODS
+from swarm.plan.order.completed_jobs import CompletedJobs
 from swarm.plan.runs.verdict import verdict_of
 from swarm.plan.services.revise import is_job
 
@@ -25,6 +26,8 @@ REPORT_S = 5.0
 """Seconds in which a node that is back has told which of its tasks have ended. Its Docker Engine starts at the same time."""
 LED_S = FINDING_PERIODS * FINDING_PERIOD_S_MIN + REPORT_S
 """The same for all nodes after a change of leader: those that do not find it in time are no longer READY by then."""
+REASONS_MAX = 20
+"""Unmet dependencies that a task lists. The text is stored with each task, and rewritten whenever it changes."""
 
 
 @frozen
@@ -50,30 +53,69 @@ class Conditions:
     """When this leader began to lead."""
     again_at: Instant | None = None
     """When a task that was checked will count although nothing else changes."""
-    _completions: dict[ServiceId, Hindrance] = field(factory=dict)
-    """What was found about jobs that have to complete."""
+    jobs: CompletedJobs = field(factory=CompletedJobs)
+    """A caller that keeps this between views must invalidate it when a service, a task or a node changes."""
 
     def hindrance_of(self, spec: ServiceSpec) -> Hindrance:
-        """What keeps the tasks of a service with this spec from starting."""
-        found = [one for needed in spec.after if (one := self._check(needed)) != MAY_START]
+        """Return what keeps the tasks of a service with this spec from starting."""
+        found = [one for one in self._find_unmet(spec).values() if one != MAY_START]
         failure = next((one.failure for one in found if one.failure), "")
-        texts = dict.fromkeys([text for one in found for text in one.waits_for.split("; ")])  # two ways may lead to one
+        texts = list(dict.fromkeys(one.waits_for for one in found))
+        if len(texts) > REASONS_MAX:
+            texts[REASONS_MAX:] = ["and more"]
         return Hindrance("; ".join(texts), failure) if found else MAY_START
 
     def unmet(self, spec: ServiceSpec) -> list[Dependency]:
-        """What the service comes after and is not there yet."""
-        return [needed for needed in spec.after if self._check(needed) != MAY_START]
+        """Return the service's own dependencies that are not met."""
+        found = self._find_unmet(spec)
+        return [needed for needed in spec.after if needed in found]
 
-    def _check(self, needed: Dependency) -> Hindrance:
+    def _find_unmet(self, spec: ServiceSpec) -> dict[Dependency, Hindrance]:
+        """Return the direct and inherited dependencies that are not met, in depth-first order.
+
+        A migration that has completed says nothing about its database, which may have failed since. So the dependencies of
+        a completed job are inherited. If only these are unmet, the job itself maps to `MAY_START`.
+        """
+        # Users choose the depth of the graph, so the search uses its own stack. It visits a cycle only once.
+        results: dict[Dependency, Hindrance] = {}
+        inherited_by: dict[Dependency, list[Dependency]] = {}
+        completed: dict[Dependency, str] = {}
+        pending = list(reversed(spec.after))
+        while pending:
+            needed = pending.pop()
+            if needed in results:
+                continue
+            outcome = self._check(needed)
+            if isinstance(outcome, Hindrance):
+                results[needed] = outcome
+                continue
+            results[needed], completed[needed] = MAY_START, outcome.spec.name.casefold()
+            for inherited in reversed(outcome.spec.after):
+                inherited_by.setdefault(inherited, []).append(needed)
+                self.jobs.dependents.setdefault(inherited.service.casefold(), set()).add(completed[needed])
+                pending.append(inherited)
+
+        # Whatever inherits an unmet dependency is unmet as well.
+        pending = [needed for needed, result in results.items() if result is not MAY_START]
+        unmet = set(pending)
+        while pending:
+            heirs = set(inherited_by.get(pending.pop(), ())) - unmet
+            unmet |= heirs
+            pending += heirs
+        self.jobs.satisfied.update(name for needed, name in completed.items() if needed not in unmet)
+        return {needed: result for needed, result in results.items() if needed in unmet}
+
+    def _check(self, needed: Dependency) -> Hindrance | Service:
+        """Check one dependency. Return the job if it has completed and its own dependencies remain to be checked."""
         service = self.view.service_named(needed.service)
         if service is None:
             return Hindrance(f"{needed.service}: there is no such service") if needed.is_required else MAY_START
         name = service.spec.name
+        self.jobs.names[service.id] = name.casefold()
         if needed.condition is StartCondition.COMPLETED:
-            if service.id not in self._completions:
-                self._completions[service.id] = MAY_START  # for jobs that come after each other
-                self._completions[service.id] = self._completion(service)
-            return self._completions[service.id]
+            if name.casefold() in self.jobs.satisfied:
+                return MAY_START
+            return self._check_run(service) or service
         wanted = max(1, self._wanted(service))
         running = self._count_running(self.view.tasks_of_service(service.id))
         if needed.condition is StartCondition.STARTED:
@@ -81,9 +123,8 @@ class Conditions:
         wanted = needed.healthy or wanted
         return Hindrance(f"{name}: {running} of {wanted} healthy") if running < wanted else MAY_START
 
-    def _completion(self, service: Service) -> Hindrance:
-        """A migration that has completed says nothing of its database, which may have gone since. So what the job itself
-        comes after has to be there, too."""
+    def _check_run(self, service: Service) -> Hindrance | None:
+        """Return why the job's current run has not completed, or None if it has."""
         name = service.spec.name
         if not is_job(service.spec):
             return Hindrance(f"{name}: it is no job, and never completes")
@@ -93,7 +134,7 @@ class Conditions:
         if noted.state is RunState.FAILED and service.spec.schedule is not None and not run.failure:
             return Hindrance(f"{name}: run {noted.number} failed", f"{name} failed: {noted.note}")
         if run.has_completed or (noted.state is RunState.COMPLETED and not self._has_tasks(service)):
-            return self.hindrance_of(service.spec)
+            return None
         return Hindrance(
             f"{name}: {run.done} of {max(1, run.total)} completed", run.failure and f"{name} {run.failure}"
         )
