@@ -15,7 +15,8 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import Executor, ExecutorError
-from swarm.model.specs import NodeDescription, Platform
+from swarm.model.codec.plain import dumps
+from swarm.model.specs import DriverDescription, NodeDescription, Platform
 from swarm.plan.nodes import offers
 from swarm.plan.nodes.runtimes import silence_note
 
@@ -28,6 +29,8 @@ PAUSE_S = 20.0
 SILENT_PAUSE_S = 1.0
 """The same while an executor is silent that has answered before: tasks may be waiting for it. One that never has is asked
 at growing intervals, since after a boot an engine often starts later than the node."""
+DRIVERS_BYTES_MAX = 32 * 1024
+"""Bytes for all CSI plugins together: half of what the leader accepts as a node's description."""
 
 
 class Describer:
@@ -66,7 +69,7 @@ class Describer:
 
     async def describe(self) -> NodeDescription:
         """Ask every executor, and return the machine's present description."""
-        description = self._base()
+        description = limit_drivers(self._base())
         silent: dict[str, str] = {}
         for kind, executor in self._executors.items():
             silent[kind] = f"no answer within {TIMEOUT_S:g} s"
@@ -118,6 +121,20 @@ class Describer:
                 log.info("%s", silence_note(kind, why))
         for kind in self._silent.keys() - silent.keys():
             log.info("%s tasks can be placed here again", kind)
+
+
+def limit_drivers(description: NodeDescription) -> NodeDescription:
+    """Report the largest CSI plugins as faulty, without their details, until the others fit into `DRIVERS_BYTES_MAX`."""
+    sizes = {driver.name: len(dumps(driver, DriverDescription)) for driver in description.drivers}
+    excess = sum(sizes.values()) - DRIVERS_BYTES_MAX
+    if excess <= 0:
+        return description
+    drivers = {driver.name: driver for driver in description.drivers}
+    for name in sorted(sizes, key=sizes.__getitem__, reverse=True):
+        if excess > 0:
+            drivers[name] = DriverDescription(name, problem="the descriptions of this node's drivers are too large")
+            excess -= sizes[name] - len(dumps(drivers[name], DriverDescription))
+    return evolve(description, drivers=tuple(drivers.values()))
 
 
 def completed(now: NodeDescription, before: NodeDescription) -> NodeDescription:

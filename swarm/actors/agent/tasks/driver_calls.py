@@ -12,6 +12,7 @@ from swarm.csi.errors import CallError
 from swarm.model.specs import DriverDescription, Topology
 from swarm.plan.drivers.requests import answer_of, controller_request, node_request
 from swarm.plan.drivers.steps import CALL_S, Answer
+from swarm.plan.wording import cut
 from swarm.ports.storage.volume_drivers import Place, VolumeDrivers
 from swarm.runtime import ErrorCode, Request, SwarmError
 from swarm.wire.messages import drivers as api
@@ -25,13 +26,37 @@ SHORT_S = 10.0
 """Seconds that a driver has to describe itself."""
 CONTROLLER, CREATES, ATTACHES, STAGES = 1, 1, 2, 1
 """Capabilities of a driver, of its controller, and of a node's part."""
+NODE_ID_BYTES_MAX = 1024
+"""The CSI specification allows 256 bytes. This leaves room for plugins that exceed it."""
+TOPOLOGY_BYTES_MAX = 4096
+"""The CSI specification's limit for the keys and values of a map."""
+ERROR_LENGTH_MAX = 1000
+"""Characters of a plugin's error that are sent to the leader."""
 
 
 async def describe_driver(drivers: VolumeDrivers, name: str) -> DriverDescription:
-    """What a driver can do, and what it calls this node. Raises `CallError`."""
+    """Ask a CSI plugin for its capabilities and for its name for this node. Raises `CallError`.
+
+    Both the result and the error become part of the node's description, and the leader refuses the session of a node whose
+    description is too large. So both are bounded.
+    """
+    try:
+        return await _query_driver(drivers, name)
+    except CallError as error:
+        raise CallError(error.code, cut(error.text, ERROR_LENGTH_MAX)) from None
+
+
+async def _query_driver(drivers: VolumeDrivers, name: str) -> DriverDescription:
     node = await drivers.ask(name, "Node/NodeGetInfo", {}, SHORT_S)
     if not node["node_id"]:
         raise CallError("INTERNAL", "it has no name for this node")
+    segments = node.get("accessible_topology", {}).get("segments", {})
+    for what, text, most in (
+        ("node ID", node["node_id"], NODE_ID_BYTES_MAX),
+        ("topology", "".join([*segments, *segments.values()]), TOPOLOGY_BYTES_MAX),
+    ):
+        if (size := len(text.encode())) > most:
+            raise CallError("RESOURCE_EXHAUSTED", f"its {what} has {size} bytes; {most} are allowed")
     has_controller = CONTROLLER in await _abilities(drivers, name, "Identity/GetPluginCapabilities")
     can: Collection[int] = ()
     if has_controller:
@@ -44,7 +69,7 @@ async def describe_driver(drivers: VolumeDrivers, name: str) -> DriverDescriptio
         name,
         node["node_id"],
         max(0, node["max_volumes_per_node"]),
-        Topology(node.get("accessible_topology", {}).get("segments", {})),
+        Topology(segments),
         has_controller,
         CREATES in can,
         ATTACHES in can,
@@ -157,7 +182,8 @@ class DriverCalls:
         except CallError as error:
             if error.code == "NOT_FOUND" and ("Delete" in method or "Unpublish" in method):
                 return Answer()  # there is nothing left to undo
-            return Answer(error.code, without_secrets(error.text, task.secrets.values()))
+            # Mask first: cutting could leave the beginning of a secret, which would no longer be recognized.
+            return Answer(error.code, cut(without_secrets(error.text, task.secrets.values()), ERROR_LENGTH_MAX))
 
 
 def _above(place: Place) -> str:
