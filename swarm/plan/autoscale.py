@@ -19,6 +19,7 @@ from math import ceil, inf, sqrt
 from attrs import evolve, frozen
 
 from swarm.model.ids import Instant
+from swarm.model.rules.limits import TASKS_MAX
 from swarm.model.specs.autoscale import SHARES, Autoscale, ScaleMetric
 
 TOLERANCE = 0.10
@@ -40,6 +41,8 @@ LEVEL_SAMPLES_MIN = 10
 SURE_SAMPLES_MIN = 5
 SURE_ERRORS = 3.0
 """Standard errors by which the average has to exceed the target."""
+LOAD_MAX = 1e12
+"""Upper bound of measured / target. Tasks may report any float, and the variance of the load must not overflow."""
 _ROUNDING = 1e-9
 
 
@@ -102,7 +105,7 @@ def decide(
         known = ScaleHistory(replicas, (Sample(now, replicas, 1.0),))
     wishes = [_wish(metric, found, replicas, now) for metric, found in zip(rules.metrics, figures, strict=True)]
     wish = max(wishes, key=lambda each: (each.tasks, each.load), default=_Wish(replicas, 1.0, "nothing is measured"))
-    sample = Sample(now, min(max(wish.tasks, rules.replicas_min), rules.replicas_max), wish.load)
+    sample = Sample(now, min(max(wish.tasks, rules.replicas_min), rules.replicas_max), min(LOAD_MAX, wish.load))
     samples = (*(each for each in known.samples if each.at >= now - LOWER_AFTER_S), sample)
     known = evolve(known, samples=samples)
     lasting = tuple(takewhile(lambda each: each.at >= now - LASTING_S, reversed(samples)))
@@ -140,7 +143,7 @@ def _wish(metric: ScaleMetric, figures: Sequence[Figure | None], replicas: int, 
 
 
 def _tasks(load: float, metric: ScaleMetric) -> int:
-    return ceil(load / metric.target - _ROUNDING)
+    return ceil(min(TASKS_MAX, load / metric.target) - _ROUNDING)
 
 
 def _number(metric: ScaleMetric, value: float) -> str:

@@ -191,3 +191,9 @@ def test_whatever_is_measured_the_bounds_and_steps_hold(looks: list[list[float |
         if all(value is None for value in values):
             assert found.replicas == replicas
         history, replicas = found.history, found.replicas
+
+
+@pytest.mark.parametrize(("value", "target"), [(1e308, 0.5), (1e200, 1.0), (1.0, 5e-324), (1.7e308, 1e300)])
+def test_huge_load_scales_to_the_upper_bound(value: float, target: float) -> None:
+    rules = Autoscale(2, 20, (ScaleMetric(Measure.COMMAND, target, "count"),))
+    assert play(lambda _: value, until=300, rules=rules)[-1][1] == 20
