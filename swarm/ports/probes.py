@@ -18,6 +18,10 @@ from swarm.ports.system.accounts import Account
 
 OUTPUT_BYTES_MAX = 4096
 """Bytes of the output that are kept, from its beginning. The rest is read and dropped."""
+UNTHROTTLED_BYTES = 16 << 20
+"""Output that is read at full speed. A command such as `yes` would otherwise keep the daemon busy until its timeout."""
+THROTTLE_S = 0.02
+"""Pause between later reads of up to 64 KiB. Closing the pipe instead would make a correct check fail with SIGPIPE."""
 OUTPUT_REST_S = 0.1
 """Seconds to read what a command wrote just before its end. A process that it left behind may keep the output open."""
 
@@ -50,8 +54,12 @@ async def run(probe: Probe, timeout_s: float) -> ProbeResult:
     problem: OSError | None = None
 
     async def read() -> None:
+        read_bytes = 0
         async for piece in output:
             said.extend(piece[: OUTPUT_BYTES_MAX - len(said)])
+            read_bytes += len(piece)
+            if read_bytes > UNTHROTTLED_BYTES:
+                await trio.sleep(THROTTLE_S)
         is_read.set()
 
     async with trio.lowlevel.FdStream(ours) as output, trio.open_nursery() as nursery:
