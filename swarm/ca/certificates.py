@@ -221,7 +221,7 @@ def public_key_of_request(request_pem: bytes) -> ec.EllipticCurvePublicKey:
         request = x509.load_pem_x509_csr(request_pem)
         public = request.public_key()
         valid = request.is_signature_valid
-    except (ValueError, UnsupportedAlgorithm) as error:
+    except _UNREADABLE as error:
         raise CertificateError(f"the signing request cannot be read: {error}") from None
     if not valid:
         raise CertificateError("the signing request is not signed by its own key")

@@ -23,6 +23,10 @@ def test_the_samples_are_valid(name: str) -> None:
         DECODERS[name].read(sample)
 
 
+def test_signing_request_with_an_unknown_version_is_refused() -> None:
+    attempt(DECODERS["certificate-request"], "fae9c82d", 758)
+
+
 def test_a_failure_names_what_repeats_it() -> None:
     broken = Decoder("broken", lambda data: data[100], (ValueError,), (b"abc",))
     with pytest.raises(Failure, match=r"raised IndexError(.|\n)*--seed s --number 3 broken"):
