@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.fuzz import files, network
+from tests.fuzz import files, network, services
 from tests.fuzz.trial import Decoder
 
-DECODERS: Final[dict[str, Decoder]] = {decoder.name: decoder for decoder in (*network.DECODERS, *files.DECODERS)}
-"""By name. A new decoder belongs into one of the two tables."""
+DECODERS: Final[dict[str, Decoder]] = {
+    decoder.name: decoder for decoder in (*network.DECODERS, *files.DECODERS, *services.DECODERS)
+}
+"""By name. A new decoder belongs in the table of one of these modules."""
