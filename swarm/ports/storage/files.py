@@ -11,10 +11,10 @@ import errno
 import fcntl
 import json
 import os
-import shutil
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol
 
+from swarm.ports.storage.directory_stack import remove_entry
 from swarm.ports.storage.disk import sync_directory, sync_name, write_new
 from swarm.ports.storage.paths import state_dir_flag
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -103,10 +103,7 @@ class DiskFiles:
     def remove(self, name: str) -> None:
         path = self._root / name
         try:
-            if path.is_dir() and not path.is_symlink():
-                shutil.rmtree(path)
-            else:
-                path.unlink(missing_ok=True)
+            remove_entry(path)  # the state includes the working directories of tasks, which may be of any depth
             if path.parent.is_dir():
                 sync_directory(str(path.parent))
         except OSError as error:

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from swarm.ports.storage import disk, kept_copies, tree_files
+from swarm.ports.storage.files import DiskFiles
 from swarm.ports.storage.tree_copy import CopyBroken, Sender
 from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.volume_disk import open_folder
@@ -61,7 +62,14 @@ def send(sender: Sender, receiver: Receiver) -> None:
     assert receiver.is_whole
 
 
-@pytest.mark.parametrize("remove", [tree_files.remove, lambda path: disk.remove_tree(str(path))])
+@pytest.mark.parametrize(
+    "remove",
+    [
+        tree_files.remove,
+        lambda path: disk.remove_tree(str(path)),
+        lambda path: DiskFiles(path.parent, lock=-1).remove(path.name),
+    ],
+)
 def test_deep_tree_is_removed_without_following_links(root: Path, remove) -> None:
     make_deep_tree(root / "tree", BEYOND_PATH_MAX)
     make_deep_tree(root / "kept", 2)
