@@ -93,7 +93,7 @@ def _redacting(
     async def call(self: DockerController, /, *args: P.args, **options: P.kwargs) -> R:
         try:
             return await method(self, *args, **options)
-        except (ExecutorError, BaseExceptionGroup) as raised:
+        except (ExecutorError, ExceptionGroup) as raised:
             for error in flatten_errors(raised):
                 if isinstance(error, ExecutorError):
                     # In place, because callers depend on the error's class and attributes.
