@@ -4,6 +4,8 @@ Cluster id, authority, tokens, services and workers with their tasks all stay. T
 since their Raft state belongs to a history that no longer applies. As with `swarm node rm`, their certificates are
 refused, so that none of them can speak for the cluster again. Their machines join again with a token. Limited
 tokens are gone.
+
+Users keep their roles, but their logins and invitations end: the backup cannot show which of them were revoked later.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from swarm.model.ids import Instant, Version
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.store import Store
+from swarm.plan.logins import end_logins
 from swarm.plan.nodes.departure import departure
 from swarm.plan.volumes.restore import require_verification
 
@@ -29,8 +32,9 @@ def restore(store: Store, manager: Node, now: Instant) -> list[str]:
             why = f"node {node.description.hostname or node.id} was a manager before the cluster was restored from a backup"
             forgotten.append(node.description.hostname or node.id)
             _apply(store, departure(store, store.cluster, node, now, why))
-    # Their uses since the backup are unknown.
-    _apply(store, (Create(manager), Update(evolve(store.cluster, limited_tokens=()))))
+    people = tuple([end_logins(person, now) for person in store.cluster.people])
+    # The uses of limited tokens since the backup are unknown.
+    _apply(store, (Create(manager), Update(evolve(store.cluster, limited_tokens=(), people=people))))
     return forgotten
 
 

@@ -19,6 +19,7 @@ from swarm.ca.identity import PeerRole
 from swarm.model.codec.plain import PlainError
 from swarm.model.ids import NodeId, RaftId, Version
 from swarm.model.objects import ManagerStatus, Node
+from swarm.model.people import Person
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Role
 from swarm.model.store.store import Store
@@ -44,6 +45,8 @@ class Restored:
     workers: int
     is_locked: bool
     """Its managers are locked. This one has no key to ask for yet."""
+    users: tuple[Person, ...] = ()
+    """The users of the backup, sorted by name. Their logins have ended."""
 
 
 async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index: int) -> Restored:
@@ -86,7 +89,8 @@ async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index
         )
         state.save_node(node)
         workers = sum(1 for one in store.nodes() if one.id != node_id)
-        return Restored(node, tuple(forgotten), sum(1 for _ in store.services()), workers, bool(cluster.lock.key))
+        users = tuple(sorted(cluster.people, key=lambda person: person.name))
+        return Restored(node, tuple(forgotten), len(store.services()), workers, bool(cluster.lock.key), users)
     finally:
         state.close()
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 
 from swarm.ca import backup
 from swarm.commands import output
 from swarm.commands.context import Context, failing_if_refused, read_secret, stop, usage
 from swarm.commands.local.options import StartOptions, check, config_of
+from swarm.model.people import Person
 from swarm.ports.storage.disk import sync_name
 from swarm.wire.messages.control import TakeBackup
 
@@ -89,6 +91,17 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
             f"the managers it had then are removed and refused: {', '.join(made.forgotten)}. Do not start them again; "
             "their machines can join again with a token, after swarm leave --force there"
         )
+    output.note(
+        "nodes that were removed and join tokens that were rotated after the backup are valid again: check swarm node ls, "
+        "and repeat swarm node rm --force NAME and swarm token worker|manager --rotate"
+    )
+    if made.users:
+        output.note(describe_ended_logins(made.users))
+    if made.users and made.node.joined_at < header.created_at:
+        output.note(
+            "warning: this machine's clock is behind the time of the backup, so recent logins may still work; "
+            "set the clock, delete the state directory, and restore again"
+        )
     if made.is_locked:
         output.note(
             "managers of this cluster are locked: after its next restart this one needs the key from the time of the "
@@ -100,6 +113,20 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
         "workers find it by themselves at the address of a former manager; at any other address, run on each worker: "
         "swarm stop; swarm up --manager HOST:PORT --detach"
     )
+
+
+def describe_ended_logins(users: Sequence[Person]) -> str:
+    """Return the note that lists the restored users with their rights, and tells the admin what to do about them."""
+    lines = ["all logins and invitations have ended; these users are restored with the rights that they had then:"]
+    for user in users:
+        stacks = f" of {', '.join(user.stacks)}" if user.stacks else ""
+        privileges = ", with host privileges" if user.has_power else ""
+        lines.append(f"  {user.name}: {user.access.name.lower()}{stacks}{privileges}")
+    lines.append(
+        "run swarm user rm NAME for those who were removed after the backup, swarm user update NAME for those whose "
+        "rights have changed, and swarm user invite NAME for those who should log in again"
+    )
+    return "\n".join(lines)
 
 
 def read(file: str, passphrase: str | None) -> tuple[backup.Header, bytes]:

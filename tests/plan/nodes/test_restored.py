@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import pytest
 from attrs import evolve
 
 from swarm.model.changes import Create
 from swarm.model.ids import ClusterId, FileNumber, Instant, NodeId, RaftId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.objects import Cluster, ClusterFile, JoinTokens, ManagerStatus, Node, Revision, Service, Task
+from swarm.model.people import Access, Person
 from swarm.model.specs import FileUse, NodeSpec, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, Role, TaskState
 from swarm.model.store.store import Store
+from swarm.plan.logins import needs_invitation
 from swarm.plan.restore import restore
 
 KEY = ClusterFile(FileKind.SECRET, "key", FileNumber(3), b"hunter2")
@@ -53,3 +56,15 @@ def test_all_stays_but_the_managers_of_that_time() -> None:
     used = store.files.used(USE)
     assert used is not None and used.data == KEY.data
     assert store.version > 7
+
+
+@pytest.mark.parametrize(("now", "since"), [(500.0, 500.0), (50.0, 101.0)], ids=["correct clock", "clock behind"])
+def test_restore_ends_logins_and_invitations_and_keeps_roles(now: float, since: float) -> None:
+    store = Store()
+    anna = Person("anna", Access.DEPLOYER, ("shop",), since=Instant(100.0), token="digest", token_until=Instant(900.0))
+    store.apply([(Create(Cluster(ClusterId("c"), people=(anna,))),)], Version(7))
+    restore(store, Node(NodeId("new"), MANAGER, role=Role.MANAGER), Instant(now))
+    assert store.cluster is not None
+    (restored,) = store.cluster.people
+    assert (restored.access, restored.stacks, restored.since, restored.token) == (Access.DEPLOYER, ("shop",), since, "")
+    assert needs_invitation(restored)
