@@ -40,6 +40,8 @@ from swarm.runtime.ref import Ref
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.locks import UnlockNode
 from swarm.wire.messages.node import GetNodeStatus, LeaveCluster, LeaveProgress, NodeStatusView, StopNode
+from swarm.wire.websocket.tls import drops_root
+from swarm.wire.websocket.transport import ROOT_REPLACED
 
 log = logging.getLogger(__name__)
 
@@ -49,9 +51,15 @@ PEER_ROLES = {Role.WORKER: PeerRole.WORKER, Role.MANAGER: PeerRole.MANAGER}
 
 
 def use_credentials(node: NodeContext, credentials: Credentials) -> None:
-    """Use these credentials for new connections. If the role has changed, open links end."""
+    """Use these credentials for new connections.
+
+    If the role has changed, open links end. If a root is no longer trusted, accepted links end: a peer with a certificate of
+    that root could otherwise keep working, and even have the certificate renewed.
+    """
     peer = peer_of(credentials.certificate_pem)
     before = node.router.me
+    if drops_root(node.credentials.root_pem, credentials.root_pem):
+        node.links.close_where(lambda link: not link.dialler and link.peer.role is not PeerRole.LOCAL, ROOT_REPLACED)
     node.credentials = credentials
     node.net.set_credentials(credentials)
     node.router.me = peer

@@ -7,10 +7,12 @@ from collections.abc import Iterable, Sequence
 from attrs import evolve
 
 from swarm.commands import output
-from swarm.commands.context import Context, ExitCode, stop, typed_duration_s, usage
+from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, stop, typed_duration_s, usage
 from swarm.commands.outside_root import read_pem, urls_of
 from swarm.commands.progress import Display, Wait, interrupted, items
 from swarm.model.states import NodeState
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.people import ListPeople
 from swarm.wire.messages.roots import GetRoot, RootView, RotateRoot, RotationView, WaitingFor, WatchRoot
 
 NAMES_SHOWN = 3
@@ -35,13 +37,27 @@ def rotate(
         request = RotateRoot(root, private, signers=urls_of(external, root))
     if grace is not None:
         request = evolve(request, grace_s=typed_duration_s("--grace", grace))
+    users = _list_users(context)  # first, because the replacement also ends the login that this command may be using
     view = context.ask(request)
+    if view.rotation is not None and users:
+        output.note(
+            f"the logins and invitations of these users end with the old root: {', '.join(users)}; when the replacement "
+            "is complete, run swarm user invite NAME --revoke on a manager for each of them"
+        )
     if view.rotation is None:
         output.note(f"this is the cluster's root; its key is {_place_of_key(view)}")
     elif not wait.detach:
         view = _wait(context, wait)
         output.note("the join tokens have changed, too: swarm token worker, swarm token manager")
     context.show(view, [_newest(view)])
+
+
+def _list_users(context: Context) -> list[str]:
+    """Return the names of all users, or none if the managers do not list them, as in releases without users."""
+    try:
+        return [user.name for user in context.ask_quietly(ListPeople(), ASK_TIMEOUT_S)]
+    except SwarmError:
+        return []
 
 
 def _place_of_key(view: RootView) -> str:

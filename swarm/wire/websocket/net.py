@@ -15,7 +15,7 @@ from typing import TypeAlias
 import trio
 import trio_websocket
 
-from swarm.ca.certificates import CertificateError
+from swarm.ca.certificates import CertificateError, peer_of
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import Peer, PeerRole
 from swarm.ports.network.net import DialError, Listener, Transport, TransportClosed
@@ -25,7 +25,7 @@ from swarm.wire.mux.frames import ANONYMOUS_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX
 from swarm.wire.websocket.doorway import Doorway
 from swarm.wire.websocket.reasons import handshake_reason, os_reason
 from swarm.wire.websocket.streams import RECEIVE_BYTES, ByteStream, Streams, TcpStreams
-from swarm.wire.websocket.tls import client_context, explain, peer_of_stream, server_context
+from swarm.wire.websocket.tls import client_context, drops_root, explain, peer_of_stream, server_context
 from swarm.wire.websocket.tls_stream import TlsStream
 from swarm.wire.websocket.transport import LibrarySide, WebsocketTransport
 
@@ -63,6 +63,8 @@ class WebsocketNet:
         """For the handshakes of accepted connections. When thousands of nodes connect at once, the first are soon done."""
         self._gate = PassGate()
         """For what workers send. Managers' messages do not wait."""
+        self._distrusted = trio.Event()
+        """Set, and then replaced, when a root is no longer trusted. Each accepted connection has the one of its handshake."""
 
     @property
     def credentials(self) -> Credentials | None:
@@ -70,7 +72,9 @@ class WebsocketNet:
         return self._credentials
 
     def set_credentials(self, credentials: Credentials | None) -> None:
-        """Use these credentials, and trust their roots, for new connections. Existing ones are not affected.
+        """Use these credentials, and trust their roots, for new connections.
+
+        Existing connections are not affected, unless a root is dropped: then no accepted one delivers another message.
 
         With credentials that lack a certificate (of a machine that knows the root and is about to join), only anonymous
         dialling works.
@@ -79,7 +83,22 @@ class WebsocketNet:
         server = server_context(credentials) if credentials is not None and proven else None
         client = client_context(credentials, anonymous=False) if proven else None
         self._anonymous = client_context(credentials, anonymous=True)
+        before = self._credentials
+        if (
+            before is not None
+            and credentials is not None
+            and proven
+            and drops_root(before.root_pem, credentials.root_pem)
+        ):
+            self._distrusted.set()
+            self._distrusted = trio.Event()
         self._server, self._client, self._credentials = server, client, credentials
+
+    @property
+    def _is_user(self) -> bool:
+        """Whether the credentials are a user's login, whose failures need other advice than those of a node."""
+        certificate = b"" if self._credentials is None else self._credentials.certificate_pem
+        return bool(certificate) and peer_of(certificate).role is PeerRole.PERSON
 
     # --- accepting --------------------------------------------------------------------------------------------------
     def listen(self, address: str) -> AbstractAsyncContextManager[Listener]:
@@ -112,7 +131,7 @@ class WebsocketNet:
         if self._server is None:
             raise TransportClosed("this node has no certificate yet")
         address = self._streams.remote_address(raw)
-        stream = TlsStream(raw, self._server, server_side=True)
+        stream, distrusted = TlsStream(raw, self._server, server_side=True), self._distrusted
         try:
             await stream.do_handshake(self._line)
         except trio.BrokenResourceError as error:
@@ -132,7 +151,7 @@ class WebsocketNet:
                 raise TransportClosed(f"{address}: asked for {request.path!r}")
             return await request.accept()
 
-        return await self._carried(stream, False, peer, address, limit, upgrade)
+        return await self._carried(stream, False, peer, address, limit, upgrade, distrusted)
 
     # --- dialling ---------------------------------------------------------------------------------------------------
     async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> Transport:
@@ -169,7 +188,7 @@ class WebsocketNet:
         except trio.BrokenResourceError as error:
             await trio.aclose_forcefully(stream)
             raise TransportClosed(
-                explain(error.__cause__) or "the connection broke off; is this swarm's port?"
+                explain(error.__cause__, is_user=self._is_user) or "the connection broke off; is this swarm's port?"
             ) from error
         peer = _peer_of(stream)
         if context.verify_mode is not ssl.CERT_NONE and peer.role is not PeerRole.MANAGER:
@@ -189,9 +208,16 @@ class WebsocketNet:
 
     # --- both -------------------------------------------------------------------------------------------------------
     async def _carried(
-        self, stream: TlsStream, is_client: bool, peer: Peer, address: str, limit: int, upgrade: _Upgrade
+        self,
+        stream: TlsStream,
+        is_client: bool,
+        peer: Peer,
+        address: str,
+        limit: int,
+        upgrade: _Upgrade,
+        distrusted: trio.Event | None = None,
     ) -> WebsocketTransport:
-        args = (stream, is_client, peer, address, limit, upgrade)
+        args = (stream, is_client, peer, address, limit, upgrade, distrusted)
         transport: WebsocketTransport = await self._nursery.start(self._carry, *args)
         return transport
 
@@ -203,6 +229,7 @@ class WebsocketNet:
         address: str,
         limit: int,
         upgrade: _Upgrade,
+        distrusted: trio.Event | None,
         *,
         task_status: trio.TaskStatus[WebsocketTransport],
     ) -> None:
@@ -214,7 +241,7 @@ class WebsocketNet:
                 side.on_end = nursery.cancel_scope.cancel
                 connection = await upgrade(nursery, side)
                 side.on_end = lambda: None
-                transport = WebsocketTransport(connection, stream, side, peer, address, limit)
+                transport = WebsocketTransport(connection, stream, side, peer, address, limit, distrusted)
                 task_status.started(transport)
                 await transport.released.wait()
                 nursery.cancel_scope.cancel()
@@ -226,7 +253,9 @@ class WebsocketNet:
         if transport is None:
             if isinstance(refused, TransportClosed):
                 raise refused
-            raise TransportClosed(explain(side.error) or handshake_reason(refused)) from refused
+            is_user = self._is_user
+            why = explain(side.error, is_user=is_user) or handshake_reason(refused, is_user=is_user)
+            raise TransportClosed(why) from refused
 
 
 class WebsocketListener:

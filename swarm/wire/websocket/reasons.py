@@ -7,10 +7,12 @@ import os
 import trio_websocket
 
 
-def handshake_reason(refused: BaseException | None) -> str:
-    """Why the handshake after TLS failed."""
+def handshake_reason(refused: BaseException | None, *, is_user: bool = False) -> str:
+    """Return why the handshake after TLS failed. `is_user` means that this side has a user's login."""
     if isinstance(refused, trio_websocket.ConnectionRejected):
         return f"it answers as a web server (status {refused.status_code}), not as swarm"
+    if refused is None and is_user:
+        return "it closed the connection after the TLS handshake: this login has ended, or the manager is stopping"
     if refused is None:
         return (
             "it closed the connection after the TLS handshake: it refuses this node's certificate (from another "

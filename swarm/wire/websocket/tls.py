@@ -12,7 +12,7 @@ import os
 import ssl
 from collections.abc import Mapping
 
-from swarm.ca.certificates import peer_of
+from swarm.ca.certificates import load_certificates, peer_of
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ANONYMOUS, Peer
 from swarm.ports.system.newer_calls import memory_file
@@ -78,14 +78,24 @@ def peer_of_stream(stream: ssl.SSLObject) -> Peer:
     return peer_of(certificate)
 
 
-def explain(error: BaseException | None) -> str:
+def drops_root(before_pem: bytes, after_pem: bytes) -> bool:
+    """Return whether the second bundle of trusted roots lacks a root of the first."""
+    if not before_pem or before_pem == after_pem:
+        return False
+    return not {*load_certificates(before_pem)} <= {*load_certificates(after_pem)}
+
+
+def explain(error: BaseException | None, *, is_user: bool = False) -> str:
     """A TLS failure in words for the dialling user.
 
-    Empty for other errors, and when the connection merely broke off.
+    Empty for other errors, and when the connection merely broke off. With `is_user`, the certificate on this side is a
+    user's login and not a node's.
     """
     if isinstance(error, ssl.SSLCertVerificationError):
         if "expired" in error.verify_message or "not yet valid" in error.verify_message:
             return f"its certificate is not valid now ({error.verify_message}); compare the clocks of both machines"
+        if is_user:
+            return _USER_UNKNOWN_SERVER
         return (
             "its certificate is not of this node's cluster: the address belongs to another cluster, is not swarm's, or "
             "runs a backup from before the cluster's root was replaced"
@@ -93,7 +103,7 @@ def explain(error: BaseException | None) -> str:
     if not isinstance(error, ssl.SSLError) or isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
         return ""
     reason = (error.reason or "").upper()
-    for mark, text in _ALERTS.items():
+    for mark, text in (_USER_ALERTS if is_user else _ALERTS).items():
         if mark in reason:
             return text
     return f"TLS failed: {error.reason or error}"
@@ -110,3 +120,16 @@ _ALERTS: Mapping[str, str] = {
     "HTTP_REQUEST": "something that does not speak TLS answers there; is this swarm's port?",
     "PROTOCOL_VERSION": "it does not speak TLS 1.3; is this swarm's port?",
 }
+_USER_ALERTS: Mapping[str, str] = {
+    **_ALERTS,
+    "UNKNOWN_CA": "this login has ended because the cluster's root certificate was replaced; ask an admin for a new "
+    "invitation",
+    "CERTIFICATE_EXPIRED": "this login has expired; ask an admin for a new invitation",
+    "BAD_CERTIFICATE": "it refuses this login; compare the clocks of both machines",
+    "CERTIFICATE_UNKNOWN": "it refuses this login; compare the clocks of both machines",
+    "CERTIFICATE_REVOKED": "it refuses this login",
+}
+_USER_UNKNOWN_SERVER = (
+    "this login does not know its certificate: the cluster's root certificate was replaced, which ends all logins, or the "
+    "address belongs to another cluster now; ask an admin for a new invitation"
+)

@@ -32,6 +32,7 @@ Enough for five hundred of the longest, where an honest peer sends one or two.
 """
 LONG_BYTES = 16 * 1024
 """Sending a message of this size yields to other tasks afterwards: it has taken as long as a turn may."""
+ROOT_REPLACED = "the cluster's root certificate was replaced"
 
 
 class _Gives(Enum):
@@ -157,7 +158,10 @@ class WebsocketTransport:
         peer: Peer,
         remote_address: str,
         limit: int,
+        distrusted: trio.Event | None = None,
     ) -> None:
+        """`distrusted` is set once the root that verified the peer may no longer be trusted."""
+        self._distrusted = distrusted
         self._connection = connection
         self._stream = stream
         self._side = side
@@ -222,6 +226,8 @@ class WebsocketTransport:
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 data = b""
             self._take(data)
+        if self._distrusted is not None and self._distrusted.is_set():
+            raise TransportClosed(f"{self._remote_address}: {ROOT_REPLACED}")
         return messages.popleft()
 
     def _take(self, data: bytes) -> None:

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 import trio_websocket
+from attrs import evolve
 from wsproto.frame_protocol import FrameProtocol
 
 from swarm.ca.credentials import Credentials
@@ -57,6 +58,34 @@ async def test_what_fails_while_a_port_is_listened_on_is_not_lost() -> None:
         async with served():
             raise LookupError("within")
     assert caught.group_contains(LookupError, match="within")
+
+
+async def test_accepted_connection_delivers_nothing_after_its_root_is_dropped() -> None:
+    """This covers a peer that finishes its handshake in time, and sends its Hello after the open links were closed."""
+    async with served() as (server, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
+        near, far = await both(net, listener)
+        server.set_credentials(evolve(SERVER, root_pem=HERE.root_pem + ELSEWHERE.root_pem))
+        await near.send(b"both roots")
+        assert await far.receive() == b"both roots"
+        server.set_credentials(ELSEWHERE.credentials("m1"))
+        await near.send(b"new root")
+        with pytest.raises(TransportClosed, match="root certificate was replaced"):
+            await far.receive()
+
+
+@pytest.mark.parametrize(
+    ("server", "age_s", "text"),
+    [
+        (evolve(SERVER, root_pem=ELSEWHERE.root_pem), 0.0, "this login has ended because"),
+        (ELSEWHERE.credentials("m1"), 0.0, "which ends all logins"),
+        (SERVER, 3 * DAY_S, "this login has expired"),
+    ],
+    ids=["cross-signed manager", "manager of the new root alone", "expired"],
+)
+async def test_ended_login_is_explained_to_a_user(server: Credentials, age_s: float, text: str) -> None:
+    async with served(server) as (_, listener):
+        said = await dialled(listener, HERE.credentials("anna", PeerRole.PERSON, age_s=age_s))
+    assert text in said and "node" not in said and "join" not in said
 
 
 async def test_both_sides_know_each_other_and_messages_pass_whole() -> None:

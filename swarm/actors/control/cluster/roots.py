@@ -19,6 +19,7 @@ from swarm.model.states import NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import ROOT_ROTATION
+from swarm.plan.logins import require_invitation
 from swarm.plan.nodes.root import given_up_at, has_moved
 from swarm.ports.entropy import Entropy
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -121,7 +122,9 @@ def replace_root(
         manager=new_token(wanted.certificate, entropy.bytes(SECRET_RANDOM_BYTES)),
     )
     rotation = RootRotation(wanted.certificate, wanted.key, cross, tokens, now, request.grace_s, request.signers)
-    return (Update(evolve(cluster, rotation=rotation)),)
+    # An invitation contains the digest of the old root, and whoever stole that root's key may have created one.
+    people = tuple([require_invitation(person, now) for person in cluster.people])
+    return (Update(evolve(cluster, rotation=rotation, people=people)),)
 
 
 def _check_versions(view: StoreView) -> None:

@@ -15,9 +15,11 @@ from swarm.ca.tokens import check_root, parse_token
 from swarm.model.changes import Create, Update
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node, NodeStatus
+from swarm.model.people import Person
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
 from swarm.model.versions import VERSION
+from swarm.plan.logins import needs_invitation
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.roots import GRACE_S, RotateRoot
@@ -57,6 +59,15 @@ def test_both_roots_are_trusted_and_the_new_one_signs(world: World) -> None:
     assert cluster.rotation.grace_s == GRACE_S
     check_root(parse_token(cluster.rotation.tokens.worker), cluster.signing_root)
     assert cluster.rotation.tokens.worker != cluster.rotation.tokens.manager
+
+
+def test_rotation_ends_invitations_and_marks_all_users(world: World) -> None:
+    people = (Person("anna", since=Instant(5.0)), Person("bob", token="digest", token_until=Instant(NOW + 60)))
+    assert not any(map(needs_invitation, people))
+    world.apply((Update(evolve(the_cluster(world.store), people=people)),))
+    after = begin(world).people
+    assert all(map(needs_invitation, after))
+    assert after[0].since == 5.0, "an admin's login must last while the command waits for the nodes"
 
 
 def test_an_operators_own_root_is_taken(world: World) -> None:
