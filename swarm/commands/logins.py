@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 import trio
 
+from swarm.actors.identity.authority import token_in
+from swarm.actors.identity.discovery import fetch_cluster_id
 from swarm.actors.identity.login import log_in
 from swarm.commands import output
 from swarm.commands.context import Context, fail, failing_if_refused, usage
@@ -22,17 +25,14 @@ ASK_S = 10.0
 
 
 def login(address: str, token: str, name: str | None) -> None:
-    """Log in to a cluster, and use it from now on."""
+    """Log in to a cluster, and use it from now on. A context of that name is replaced if it is for the same cluster."""
     chosen = name or address.rpartition(":")[0].strip("[]").replace(":", "-") or address
     if not logins.NAME.fullmatch(chosen) or chosen == HERE:
         usage(
             f"--name {quoted(chosen)}: a context has up to 63 letters, digits, dots, dashes and underscores, and is not {HERE}"
         )
-    if chosen in logins.names():
-        usage(
-            f"there is a context {chosen} already: add --name for another one, or remove it with `swarm context rm {chosen}`"
-        )
     clock, entropy = SystemClock(), SystemEntropy()
+    previous = _load_replaceable(chosen, address, token) if chosen in logins.names() else None
 
     async def ask() -> logins.Login:
         return await log_in(chosen, address, token, clock=clock, entropy=entropy)
@@ -41,9 +41,28 @@ def login(address: str, token: str, name: str | None) -> None:
         made = trio.run(ask)
         logins.save(made)
         logins.choose(chosen)
+    if previous is not None:
+        output.note(f"this replaces the login of {previous.user} in context {chosen}")
     output.print_lines(
         [f"logged in as {made.user}; commands go to {chosen} now (swarm context use {HERE}: to this machine's node)"]
     )
+
+
+def _load_replaceable(name: str, address: str, token: str) -> logins.Login:
+    """Return the login in an existing context. End the command unless the manager at `address` is of the same cluster.
+
+    This asks the manager before the token is sent, because a token works only once.
+    """
+    with failing_if_refused():
+        token_in(token)
+        previous = logins.load(name)
+        cluster_id = trio.run(partial(fetch_cluster_id, address, clock=SystemClock(), entropy=SystemEntropy()))
+    if cluster_id != previous.cluster_id:
+        usage(
+            f"there is a context {name} already, for another cluster: add --name for another one, or remove it with "
+            f"`swarm context rm {name}`"
+        )
+    return previous
 
 
 def list_contexts(context: Context) -> None:
