@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 import trio
@@ -23,6 +23,10 @@ class ImageMover(Protocol):
 
     async def use(self, credentials: Credentials, cluster_id: str) -> None:
         """Prove this node with another certificate from now on."""
+        ...
+
+    async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
+        """Refuse exactly these nodes from now on, also after a restart, and close their open connections."""
         ...
 
     async def ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:

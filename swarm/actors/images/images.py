@@ -17,12 +17,14 @@ from swarm.actors.control.lookup import find_node
 from swarm.actors.control.requests import OperatorsActor
 from swarm.actors.control.secrets.secret_requests import update_file
 from swarm.actors.dispatcher.permitted import bounded_text
-from swarm.model.changes import Group
+from swarm.actors.store.messages import Committed, WatchStore
+from swarm.model.changes import Group, Kind
 from swarm.model.ids import NodeId
 from swarm.model.quote import quoted
 from swarm.model.states import FileKind, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.images.access import may_assign_name, substitute_name
 from swarm.plan.images.holders import holders_of
 from swarm.plan.images.logins import (
     FAILED_S,
@@ -54,6 +56,7 @@ CHECK_S = 20.0
 MAKING_S = 600.0
 """A copy that has not arrived after this time is ordered again, perhaps on another node."""
 TROUBLES_MAX = 1_000
+WATCH_WINDOW = 64
 REPORT_S = 15.0
 """For a node to say what nobody uses there. Its process may have to start for that."""
 
@@ -75,11 +78,33 @@ class Images(OperatorsActor):
         self._tickets = 0
         self._reports: dict[int, Reports] = {}
         """By ticket: clean-ups of everything, whose images nodes still have to name."""
+        self._removed: tuple[str, ...] = ()
+        """The IDs of the removed nodes, sorted."""
+        self._uninformed: dict[NodeId, None] = {}
+        """The followers that have not been sent the current `_removed`."""
 
     async def started(self) -> None:
         """Look for missing copies from now on."""
         self.job(self._keep_copies)
         self.job(self._renew_logins)
+        self.keep_subscribed(self._store, WatchStore(frozenset({Kind.CLUSTER})), window=WATCH_WINDOW)
+
+    # --- removed nodes ---------------------------------------------------------------------------------------------
+    @on(Committed)
+    def track_removed_nodes(self, committed: Committed, _turn: Turn[None]) -> None:
+        """Send the list of removed nodes to all followers when it changes."""
+        cluster = committed.view.cluster
+        removed = () if cluster is None else tuple(sorted(cluster.removed_nodes))
+        if removed != self._removed:
+            self._removed, self._uninformed = removed, dict.fromkeys(self._followers)
+            self._send_removed_nodes()
+
+    def _send_removed_nodes(self) -> None:
+        """Send the list to the followers that lack it. Those whose stream is full get it with the next call."""
+        order = api.ImageOrder(removed_nodes=self._removed)
+        for node in [*self._uninformed]:
+            if not self._removed or node not in self._followers or self._order(node, order):
+                del self._uninformed[node]
 
     # --- nodes -----------------------------------------------------------------------------------------------------
     @on(api.FindImage)
@@ -97,7 +122,13 @@ class Images(OperatorsActor):
                 for one, is_ready in holders_of(view, request.digest)
                 if one.id != asker and (host := address_of(one))
             ]
-            return api.ImageHolders(tuple(holders), address_of(node), is_theirs)
+            found = api.ImageHolders(tuple(holders), address_of(node), is_theirs)
+            if not request.name or not (holders or is_theirs):
+                return found
+            image = f"{request.name}@{request.digest}"
+            return evolve(
+                found, offered_name=substitute_name(view, image), may_assign_name=may_assign_name(view, image)
+            )
 
         self._read(turn, False, answer)
 
@@ -119,6 +150,8 @@ class Images(OperatorsActor):
         node = NodeId(turn.caller.node_id) or self._me
         self._followers[node] = turn.sink
         turn.sink.on_close(lambda: self._left(node, turn.sink))
+        self._uninformed[node] = None
+        self._send_removed_nodes()
 
     def _left(self, node: NodeId, sink: Sink[api.ImageOrder]) -> None:
         if self._followers.get(node) is sink:
@@ -186,6 +219,7 @@ class Images(OperatorsActor):
     async def _keep_copies(self) -> None:
         while True:
             await trio.sleep(CHECK_S)
+            self._send_removed_nodes()
             for follower in self._followers.values():
                 follower.offer(api.ImageOrder())
             try:

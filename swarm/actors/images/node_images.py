@@ -87,6 +87,8 @@ class NodeImages:
         self._is_full = False
         self._port = 0
         """Where others reach the process; 0 until it has said so."""
+        self._removed_nodes: tuple[str, ...] = ()
+        """The newest list from the leader."""
 
     # --- the process -----------------------------------------------------------------------------------------------
     async def run(self) -> None:
@@ -138,10 +140,17 @@ class NodeImages:
             nursery.start_soon(self._clean_regularly)
 
             def take(order: ImageOrder) -> None:
-                if order != ImageOrder():  # a sign of life
+                if order.removed_nodes:
+                    self._removed_nodes = order.removed_nodes
+                    nursery.start_soon(self._refuse_removed_nodes)
+                elif order != ImageOrder():  # a sign of life
                     nursery.start_soon(self._carry_out, order)
 
             await self._managers.follow_leader("images", FollowImageOrders(), take, window=ORDERS_MAX)
+
+    async def _refuse_removed_nodes(self) -> None:
+        # The list is read here and not passed in, because two of these tasks may start in either order.
+        await self._process.refuse_nodes(self._removed_nodes)
 
     async def _carry_out(self, order: ImageOrder) -> None:
         for image in order.bring:
@@ -253,7 +262,7 @@ class NodeImages:
         known, id = self._held.get(digest, (None, ""))
         if known is not None and known.name == name:
             return BroughtImage(id, name)
-        found = await self._holders(digest)
+        found = await self._holders(digest, name)
         if found is None or not (found.holders or found.is_yours):
             return None
         if not self._port:
@@ -261,7 +270,8 @@ class NodeImages:
             await self._refresh()
         addresses = [each.address for each in found.holders]
         me = join_address(found.host, self._port)
-        result = await self._ask("bring", image=image, holders=addresses, me=me)
+        recorded = f"{found.offered_name}@{digest}" if found.offered_name else image
+        result = await self._ask("bring", image=recorded, holders=addresses, me=me, assigns_name=found.may_assign_name)
         if "error" in result:
             if result["kind"] == "unreachable" and not found.holders:
                 return None  # it was deleted here, and the managers do not know that yet
@@ -287,10 +297,10 @@ class NodeImages:
         hours = max(0.0, self._node.clock.now() - found.renewed_at) / 3600
         return RegistryLogin(found.username, found.password, f"{hours:.0f} hours old" if hours >= 2 else "new")
 
-    async def _holders(self, digest: str) -> ImageHolders | None:
+    async def _holders(self, digest: str, name: str = "") -> ImageHolders | None:
         """The nodes that have an image. None while no leader answers, or from an older one."""
         try:
-            return await self._ask_leader(FindImage(digest))
+            return await self._ask_leader(FindImage(digest, name))
         except SwarmError as error:
             log.info("the managers do not say who has image %s: %s", digest, error.text)
             return None

@@ -45,6 +45,12 @@ async def check_image(engine: Engine, workload: Workload, image: str) -> None:
             raise
 
 
+async def is_local_tag(engine: Engine, image: str) -> bool:
+    """Return whether `image` is the tag of an image that was built or loaded here, which a pull would take away from it."""
+    found = None if "@" in image else await engine.find("image", image)
+    return found is not None and (not _list_registry_digests(found) or bool((found.get("Identity") or {}).get("Build")))
+
+
 def _list_names(found: Mapping[str, Any], key: str) -> list[str]:
     return [name for name in found.get(key) or () if not _INTERNAL.match(name)]
 

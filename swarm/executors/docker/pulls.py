@@ -22,6 +22,7 @@ from attrs import define, field
 from swarm.executors.abilities import BroughtImage, ClusterImages, RegistryLogin
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.connection.engine import Engine, in_context
+from swarm.executors.docker.image_access import is_local_tag
 from swarm.executors.docker.logins import Login, login_for
 from swarm.model.image import registry_of, with_tag
 from swarm.ports import threads
@@ -81,7 +82,8 @@ class Images:
         try:
             if self.cluster is not None and "@" in image:
                 pull.brought = await self.cluster.bring(image)
-            if pull.brought is None:
+            # The engine's "not found" for a container can also mean a network or a plugin, while the image is there.
+            if pull.brought is None and not await is_local_tag(self._engine, image):
                 login = await self.cluster.login(image) if self.cluster is not None and auth is None else None
                 pulling = partial(self._pull, image, auth, login)
                 await threads.run_sync(pulling, limiter=self._limiter, abandon_on_cancel=True)

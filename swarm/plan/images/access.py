@@ -93,6 +93,15 @@ def list_offered_names(view: StoreView, digest: str) -> list[str]:
     return [*dict.fromkeys(map(_tagged_name, names))]
 
 
+def substitute_name(view: StoreView, image: str) -> str:
+    """Return the name under which a node has to record `NAME@DIGEST` if the digest was not offered as NAME, or else "".
+
+    The node reports the recorded name to the managers, so recording NAME would make it an offered name.
+    """
+    names = list_offered_names(view, digest_in(image))
+    return "" if not names or _tagged_name(image) in names else names[0]
+
+
 def may_assign_name(view: StoreView, image: str) -> bool:
     """Return whether a node that fetches `NAME@DIGEST` from another node may point NAME at it.
 
@@ -102,7 +111,10 @@ def may_assign_name(view: StoreView, image: str) -> bool:
     name, digest = _tagged_name(image), digest_in(image)
     if name not in list_offered_names(view, digest):
         return False
-    uses = [(spec, digest_in(used)) for spec, used in _list_uses(view) if _tagged_name(used) == name]
+    repository = name.rpartition(":")[0]  # the substring test spares most revisions the parsing
+    uses = [
+        (spec, digest_in(used)) for spec, used in _list_uses(view) if repository in used and _tagged_name(used) == name
+    ]
     deployers = [spec.confinement.stacks for spec, used in uses if used == digest and spec.confinement is not None]
     unpinned = [spec.name.casefold() for spec, used in uses if not used]
     return all(_is_within(service, stacks) for service in unpinned for stacks in deployers)

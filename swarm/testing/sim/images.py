@@ -8,7 +8,7 @@ copy. `EngineHooks` extends the engines, for example with volumes.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Protocol
 
 import trio
@@ -69,6 +69,8 @@ class SimMover:
         self._machine = machine
         self._world = world
         self._hooks = hooks or EngineHooks()
+        self.removed_nodes: tuple[str, ...] = ()
+        """The nodes that this daemon was last told to refuse."""
 
     def has_images(self) -> bool:
         return bool(self._machine.images)
@@ -78,6 +80,10 @@ class SimMover:
         await trio.sleep_forever()
 
     async def use(self, credentials: Credentials, cluster_id: str) -> None:
+        await trio.lowlevel.checkpoint()
+
+    async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
+        self.removed_nodes = tuple(node_ids)
         await trio.lowlevel.checkpoint()
 
     async def ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:

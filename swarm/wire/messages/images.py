@@ -29,6 +29,10 @@ class ImageHolders:
     """The address at which other nodes reach the node that asked."""
     is_yours: bool = False
     """The node that asked has it, too."""
+    offered_name: str = ""
+    """A name under which the image was offered, if the requested name is not one of them."""
+    may_assign_name: bool = True
+    """Whether the node may point the requested name at the image."""
 
 
 @wire_message("images.find", to="images", at=At.LEADER, roles=NODES)
@@ -37,6 +41,8 @@ class FindImage(Request[ImageHolders]):
     """Find the nodes that have an image. Only a node that knows its digest can ask, from a task of its own."""
 
     digest: str
+    name: str = ""
+    """The name that the node would give the image, if it is about to fetch it."""
 
 
 @frozen
@@ -72,6 +78,8 @@ class ImageOrder:
     """Report with this number which other images of the engine nobody uses."""
     clean_all: bool = False
     """Delete these, too."""
+    removed_nodes: tuple[str, ...] = ()
+    """The IDs of all removed nodes, which the transfer port has to refuse. Empty if the list has not changed."""
 
 
 @wire_message("images.follow", to="images", at=At.LEADER, roles=NODES)

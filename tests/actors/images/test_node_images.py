@@ -17,13 +17,15 @@ from swarm.wire.messages.images import ImageHolder, ImageHolders
 IMAGE = f"app:1@sha256:{'a' * 64}"
 
 
-def images(found: ImageHolders, kind: str) -> NodeImages:
+def images(found: ImageHolders, kind: str, orders: list[dict[str, Any]] | None = None) -> NodeImages:
     """Those of a node whose process cannot bring any."""
 
     async def ask_leader(to: str, request: object, *, timeout_s: float) -> ImageHolders:
         return found
 
     async def ask(do: str, say: object = None, **order: Any) -> dict[str, Any]:
+        if do == "bring" and orders is not None:
+            orders.append(order)
         held = {"images": [], "port": 4243, "is_full": False}
         return held if do == "held" else {"error": "no node that has it accepts connections", "kind": kind}
 
@@ -49,3 +51,13 @@ async def test_why_an_image_does_not_come(kind: str, text: str) -> None:
     holders = ImageHolders((ImageHolder("node2", "10.0.0.2:4243", True),), "10.0.0.1")
     with pytest.raises(TemporaryError, match=text):
         await images(holders, kind).bring(IMAGE)
+
+
+async def test_digest_under_another_name_is_recorded_under_its_offered_name() -> None:
+    orders: list[dict[str, Any]] = []
+    holders = ImageHolders((ImageHolder("node2", "10.0.0.2:4243"),), "10.0.0.1", False, "blog-app:latest", False)
+    with pytest.raises(TemporaryError):
+        await images(holders, "later", orders).bring(IMAGE)
+    assert [(order["image"], order["assigns_name"]) for order in orders] == [
+        (f"blog-app:latest@sha256:{'a' * 64}", False)
+    ]

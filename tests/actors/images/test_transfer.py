@@ -104,3 +104,19 @@ async def test_a_node_of_another_cluster_gets_nothing(tmp_path: Path, engine: En
         offered = (await source.ask("offer", image=name))["image"]
         order = {"image": f"{name}@{offered['digest']}", "holders": [f"127.0.0.1:{here}"], "me": "127.0.0.1:1"}
         assert (await stranger.ask("bring", **order))["kind"] == "unreachable"
+
+
+async def test_bringing_an_image_does_not_move_a_name_that_was_built_here(
+    tmp_path: Path, engine: Engine, name: str
+) -> None:
+    other = name.replace(":1", ":2")
+    await trio.to_thread.run_sync(built, engine, name, b"shop")
+    blog = await trio.to_thread.run_sync(built, engine, other, b"blog")
+    async with process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as builder:
+        digest = (await builder.ask("offer", image=name))["image"]["digest"]
+        await builder.ask("offer", image=other)
+        assert "image" in await builder.ask("bring", image=f"{other}@{digest}", holders=[], me="127.0.0.1:1")
+        unused = name.replace(":1", ":3")
+        await builder.ask("bring", image=f"{unused}@{digest}", holders=[], me="127.0.0.1:1", assigns_name=False)
+    assert (await engine.inspect("image", other))["Id"] == blog
+    assert await engine.find("image", unused) is None

@@ -36,6 +36,8 @@ PORT = 4243
 """TCP. Another one if a program has it, as with several nodes on one machine."""
 RECORD = "images.json"
 """The file that lists the images, in the folder."""
+REMOVED = "removed.json"
+"""The file that lists the removed nodes, in the folder. It applies from the daemon's start until a leader sends a new list."""
 FREE_S = 3.0
 """For the process of the daemon before to let the port go."""
 FREE_POLL_S = 0.1
@@ -77,6 +79,8 @@ class TransferProcess:
         self._waiting: dict[int, _Order] = {}
         """By number."""
         self._credentials: dict[str, str] = {}
+        self._removed: list[str] | None = None
+        """The IDs of the nodes to refuse. None until they are read from the disk or sent by the leader."""
         self._needed: trio.Event | None = None
         """Set to wake the process. None from then on when it takes orders, and before its first start."""
         self._awake = trio.Event()
@@ -119,7 +123,7 @@ class TransferProcess:
             processes.reap(pid)
             self._link = link
             try:
-                await self._send(self._credentials)
+                await self._send_credentials()
                 started.set()
                 self._needed = None
                 self._awake.set()
@@ -169,7 +173,24 @@ class TransferProcess:
         names = {"certificate": credentials.certificate_pem, "key": credentials.key_pem, "roots": credentials.root_pem}
         order = {name: pem.decode() for name, pem in names.items()}
         self._credentials = {"do": "credentials", "cluster": cluster_id, **order}
-        await self._send(self._credentials)
+        await self._send_credentials()
+
+    async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
+        """See `ImageMover`. A sleeping process is not woken: it gets the list before it accepts a connection."""
+        if [*node_ids] == self._removed:
+            return
+        self._removed = [*node_ids]
+        try:
+            disk.make_directory(str(self._folder))
+            disk.replace_bytes(str(self._folder / REMOVED), json.dumps(self._removed).encode())
+        except OSError as error:
+            log.warning("the list of removed nodes cannot be saved: %s", error)
+        await self._send_credentials()
+
+    async def _send_credentials(self) -> None:
+        if self._removed is None:
+            self._removed = _read_removed_nodes(self._folder / REMOVED)
+        await self._send({**self._credentials, "removed": self._removed})
 
     async def ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:
         """The result of an order. `say` takes the progress in words."""
@@ -220,6 +241,14 @@ class TransferProcess:
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 return False
         return True
+
+
+def _read_removed_nodes(path: Path) -> list[str]:
+    """Return the saved IDs of removed nodes. If the file is missing or damaged, the leader's next list replaces it."""
+    try:
+        return [str(node_id) for node_id in json.loads(disk.read_bytes(str(path)))]
+    except (OSError, ValueError, TypeError):
+        return []
 
 
 async def listen(port: int) -> list[trio.SocketListener]:

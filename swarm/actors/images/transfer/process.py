@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
+from weakref import WeakKeyDictionary
 
 import trio
 from attrs import asdict
@@ -43,7 +44,7 @@ from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk
 from swarm.ports.storage.blobs import BlobBroken, Blobs, NoRoom
 from swarm.wire.addresses import split_address
-from swarm.wire.websocket.tls import client_context, peer_of_stream, server_context
+from swarm.wire.websocket.tls import client_context, drops_root, peer_of_stream, server_context
 from swarm.wire.websocket.tls_stream import TlsStream
 
 log = logging.getLogger("swarm.images")
@@ -68,38 +69,51 @@ class PeerStream(TlsStream):
 
 
 class Door:
-    """Connects this node with others of its cluster."""
+    """Connects this node with others of its cluster, except removed ones. Images and volumes both pass through here."""
 
     def __init__(self) -> None:
         self._cluster = ""
         self._server: ssl.SSLContext
         self._client: ssl.SSLContext
         self._open = trio.Event()
+        self._roots = b""
+        self._removed: frozenset[str] = frozenset()
+        self._connections: WeakKeyDictionary[trio.SocketStream, str] = WeakKeyDictionary()
+        """Maps each connection to the peer's node ID, which is empty during the handshake."""
 
     def use(self, order: Mapping[str, Any]) -> None:
-        """Use this certificate from now on."""
+        """Use this certificate and this list of removed nodes from now on, and end the connections that they rule out."""
         found = Credentials(*(order[name].encode() for name in ("certificate", "key", "roots")))
         self._cluster = order["cluster"]
         self._server, self._client = server_context(found), client_context(found, anonymous=False)
+        self._removed = frozenset(order["removed"])
+        is_root_dropped, self._roots = drops_root(self._roots, found.root_pem), found.root_pem
+        for raw, node_id in [*self._connections.items()]:
+            if is_root_dropped or node_id in self._removed:
+                # Unlike `close`, this looks like a disconnect by the peer, which every user of the stream handles.
+                with suppress(OSError):
+                    raw.socket.shutdown(socket.SHUT_RDWR)
         self._open.set()
 
     async def dial(self, address: str) -> trio.abc.Stream:
         """A connection to another node."""
-        stream = PeerStream(await trio.open_tcp_stream(*split_address(address)), self._client)
-        return await self._checked(stream)
+        raw = await trio.open_tcp_stream(*split_address(address))
+        return await self._checked(raw, PeerStream(raw, self._client))
 
     async def take(self, raw: trio.SocketStream) -> PeerStream:
         """The other side of it."""
         await self._open.wait()
-        return await self._checked(PeerStream(raw, self._server, server_side=True))
+        return await self._checked(raw, PeerStream(raw, self._server, server_side=True))
 
-    async def _checked(self, stream: PeerStream) -> PeerStream:
+    async def _checked(self, raw: trio.SocketStream, stream: PeerStream) -> PeerStream:
         """The stream after its handshake. Raises `BrokenResourceError` unless a node of this cluster is at the other end."""
         is_known = False
+        self._connections[raw] = ""
         try:
             await stream.do_handshake()
             peer = peer_of_stream(stream.session)
-            is_known = peer.role in NODES and peer.cluster_id == self._cluster
+            self._connections[raw] = peer.node_id
+            is_known = peer.role in NODES and peer.cluster_id == self._cluster and peer.node_id not in self._removed
         except CertificateError:
             pass
         finally:
@@ -213,7 +227,11 @@ class Orders:
             case "offer":
                 return {"image": _plain(await transfer.offer(order["image"], say))}
             case "bring":
-                return {"image": _plain(await transfer.bring(order["image"], order["holders"], order["me"], say))}
+                assigns_name = order.get("assigns_name", True)
+                brought = await transfer.bring(
+                    order["image"], order["holders"], order["me"], say, assigns_name=assigns_name
+                )
+                return {"image": _plain(brought)}
             case "origin":
                 is_built, digests, known = await transfer.origin(order["image"])
                 return {"is_built": is_built, "digests": digests, "offered": known.digest if known else ""}

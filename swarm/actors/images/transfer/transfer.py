@@ -189,15 +189,19 @@ class Transfer:
             return False
 
     # --- getting ---------------------------------------------------------------------------------------------------
-    async def bring(self, image: str, holders: Sequence[str], me: str, say: Say) -> KnownImage:
+    async def bring(
+        self, image: str, holders: Sequence[str], me: str, say: Say, *, assigns_name: bool = True
+    ) -> KnownImage:
         """Bring an image, which is named with its digest, from other nodes into this engine.
 
-        Raises `BlobBroken`, when trying again later helps, and `EngineError`.
+        Without `assigns_name`, the engine gets only the image's kept name. Raises `BlobBroken`, when trying again
+        later helps, and `EngineError`.
         """
         name, _, digest = image.partition("@")
         known = self.record.find(digest)
         if known is not None and await self._engine.inspect(known.kept_name) is not None:
-            await self._name(known.id, with_tag(name))
+            if assigns_name:
+                await self._assign_name(known.id, with_tag(name))
             return known
         wanted, made = Wanted(digest, holders, me), ""
         layers = await self._prepare(digest, wanted)
@@ -215,7 +219,8 @@ class Transfer:
         size, now = sum(layers.values()), self._clock.now()
         brought = KnownImage(digest, with_tag(name), id, size, layers, True, now, manifests, made)
         await self._engine.tag(id, *brought.kept_name.rsplit(":", 1))
-        await self._name(id, brought.name)
+        if assigns_name:
+            await self._assign_name(id, brought.name)
         await self._engine.untag(f"{self._login.place}/{REPOSITORY}@{made or digest}")
         self.record.put(brought)
         return brought
@@ -273,11 +278,14 @@ class Transfer:
                 arrived = f"{megabytes(have)} of {megabytes(sum(layers.values()))} are here; " if have else ""
                 raise type(error)(f"{arrived}{error}")
 
-    async def _name(self, id: str, name: str) -> None:
-        """Give an image the name that its user typed, unless somebody gave that to an image of their own."""
+    async def _assign_name(self, id: str, name: str) -> None:
+        """Give an image the name that its user typed, unless an image that was built, loaded or pulled here has it."""
         holder = await self._engine.inspect(name)
-        if holder is not None and holder["Id"] not in (await self._engine.names(KEPT_PATTERN)).values():
-            return
+        if holder is not None:
+            # A kept name proves nothing: an image that was built here gets one when it is offered.
+            records = [known for known in self.record.images.values() if known.id == holder["Id"]]
+            if not records or not all(known.is_brought for known in records):
+                return
         await self._engine.tag(id, *name.rsplit(":", 1))
 
     @property

@@ -1,0 +1,104 @@
+"""Which stack a local image belongs to, who may run it, and which names a node may assign."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarm.model.changes import Create
+from swarm.model.ids import ClusterId, NodeId, RevisionNumber, ServiceId, Version
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Cluster, Node, Revision, Service
+from swarm.model.people import Access, Person
+from swarm.model.specs import ContainerSpec, HeldImage, NodeDescription, ServiceSpec, TaskSpec
+from swarm.model.specs.confinement import Confinement
+from swarm.model.store.store import Store
+from swarm.plan.images.access import find_image_refusal, find_owner, list_stacks, may_assign_name, substitute_name
+
+SHOP, BLOG, NEUTRAL, PUBLIC = (f"sha256:{digit * 64}" for digit in "1234")
+HELD = (
+    HeldImage(SHOP, "shop-app:latest", 1),
+    HeldImage(BLOG, "blog-app:latest", 1),
+    HeldImage(NEUTRAL, "myapp:latest", 1),
+)
+
+
+def make_spec(name: str, image: str, stack: str = "", label: str = "") -> ServiceSpec:
+    labels = {STACK_LABEL: label} if label else {}
+    return ServiceSpec(
+        name, TaskSpec(ContainerSpec(image)), labels=labels, confinement=Confinement(stack) if stack else None
+    )
+
+
+def make_store(*specs: ServiceSpec) -> Store:
+    store = Store()
+    people = (Person("bob", Access.DEPLOYER, ("Blog", "nginx", "grafana")),)
+    changes = [
+        Create(Cluster(ClusterId("c"), people=people)),
+        Create(Node(NodeId("m1"), description=NodeDescription(images=HELD))),
+    ]
+    for spec in specs:
+        changes += [
+            Create(Service(ServiceId(spec.name), spec)),
+            Create(Revision(ServiceId(spec.name), RevisionNumber(1), spec)),
+        ]
+    [result], _ = store.apply([tuple(changes)], Version(1))
+    assert result is None
+    return store
+
+
+@pytest.mark.parametrize(
+    ("name", "owner"),
+    [
+        *((name, "blog") for name in ("blog", "blog-app", "blog_app:2", "blog/app", "blog/shop-app", "acme/blog-app")),
+        *((name, "blog") for name in ("docker.io/library/blog-app", "localhost/blog-app", "a.io:5000/blog/app:1")),
+        ("shop-app", "shop"),
+        ("shop-admin-app", "shop-admin"),
+        *((name, "") for name in ("busybox", "my-app", "blogger", "app:blog", "blog.io/app")),
+    ],
+)
+def test_name_determines_the_owner(name: str, owner: str) -> None:
+    assert find_owner(name, {"blog", "shop", "shop-admin"}) == owner
+
+
+def test_stacks_come_from_users_and_services_but_not_from_a_forged_label() -> None:
+    services = [("wiki_db", ""), ("big_team_db", "big_team"), ("shop_x", "busybox"), ("myapp", "")]
+    store = make_store(*(make_spec(name, "nginx", label=label) for name, label in services))
+    assert list_stacks(store) == {"blog", "nginx", "grafana", "wiki", "big_team", "shop"}
+
+
+@pytest.mark.parametrize(
+    "image",
+    [
+        "blog-app",
+        "docker.io/library/blog-app:latest",
+        f"blog-app@{BLOG}",
+        f"shop-app@{BLOG}",
+        f"x@{BLOG}",
+        f"blog-app@{SHOP}",
+    ],
+)
+def test_offered_image_or_name_of_another_stack_is_refused(image: str) -> None:
+    spec = make_spec("shop_x", image)
+    assert "belongs to the stack blog" in find_image_refusal(make_store(), spec, ["shop"])
+    assert not find_image_refusal(make_store(), spec, ["shop", "BLOG"])
+
+
+@pytest.mark.parametrize(
+    "image", ["shop-app", f"shop-app@{SHOP}", "myapp", f"myapp@{NEUTRAL}", "nginx", f"grafana/grafana:11@{PUBLIC}"]
+)
+def test_own_neutral_and_registry_images_are_accepted(image: str) -> None:
+    assert not find_image_refusal(make_store(), make_spec("shop_x", image), ["shop"])
+
+
+def test_only_an_admins_revision_adds_an_offered_name() -> None:
+    image = f"shop-copy:latest@{BLOG}"
+    by_deployer, by_admin = make_store(make_spec("shop_x", image, "shop")), make_store(make_spec("shop_x", image))
+    assert (substitute_name(by_deployer, image), may_assign_name(by_deployer, image)) == ("blog-app:latest", False)
+    assert (substitute_name(by_admin, image), may_assign_name(by_admin, image)) == ("", True)
+
+
+@pytest.mark.parametrize(("user", "is_assigned"), [("blog_web", False), ("shop_web", True)])
+def test_deployer_does_not_move_a_name_that_another_stack_uses_without_a_digest(user: str, is_assigned: bool) -> None:
+    image = f"myapp:latest@{NEUTRAL}"
+    store = make_store(make_spec("shop_x", image, "shop"), make_spec(user, "myapp"))
+    assert may_assign_name(store, image) is is_assigned
