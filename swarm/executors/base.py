@@ -56,6 +56,8 @@ class Workload:
     """The directory of the task's secrets and configs, kept in memory. Before `prepare` or `start` is called, it holds
     each of `spec.task.files` (see `path_of`), readable by the daemon's user alone. The agent deletes it when the task
     has ended."""
+    volume_dirs: tuple[str, ...] = ()
+    """The directories at which the agent has mounted the task's CSI volumes. They appear in the spec as bind mounts."""
 
     @property
     def name(self) -> str:

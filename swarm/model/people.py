@@ -31,6 +31,9 @@ class Access(IntEnum):
     """Everything."""
 
 
+CPU, MEMORY = "cpu", "memory"
+
+
 @frozen
 class Quota:
     """The most that the services of a deployer's stacks may use together. None means no limit."""
@@ -38,6 +41,15 @@ class Quota:
     nano_cpus: int | None = None
     memory_bytes: int | None = None
     tasks: int | None = None
+
+
+@frozen
+class QuotaUsage:
+    """The resources that count against a quota."""
+
+    nano_cpus: int = 0
+    memory_bytes: int = 0
+    tasks: int = 0
 
 
 @frozen
@@ -59,6 +71,14 @@ class Person:
     created_by: str = ""
     quota: Quota | None = None
 
+    @property
+    def capped_resources(self) -> tuple[str, ...]:
+        """Return the resources of a task that the quota covers: `CPU`, `MEMORY`, both or neither."""
+        quota = self.quota or Quota()
+        return tuple(
+            [name for name, most in ((CPU, quota.nano_cpus), (MEMORY, quota.memory_bytes)) if most is not None]
+        )
+
 
 def name_problem(name: str) -> str:
     """Why somebody cannot have this name; empty if they can."""
@@ -69,7 +89,15 @@ def name_problem(name: str) -> str:
 
 def owns(person: Person, name: str) -> bool:
     """Whether a service, secret, config or network of this name belongs to one of the person's stacks."""
-    name = name.casefold()
-    return person.access is Access.ADMIN or any(
-        name == stack.casefold() or name.startswith(f"{stack.casefold()}_") for stack in person.stacks
-    )
+    return person.access is Access.ADMIN or any(is_in_stack(name, stack) for stack in person.stacks)
+
+
+def is_in_stack(name: str, stack: str) -> bool:
+    """Return whether a name is that of the stack, or begins with it and an underscore. Case is ignored."""
+    name, stack = name.casefold(), stack.casefold()
+    return name == stack or name.startswith(f"{stack}_")
+
+
+def find_owning_stack(person: Person, name: str) -> str:
+    """Return the longest of the user's stacks that contains the name, in lower case. Empty if there is none."""
+    return max((stack.casefold() for stack in person.stacks if is_in_stack(name, stack)), key=len, default="")

@@ -5,20 +5,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
+from swarm.model.access.privileges import Privilege
+from swarm.model.access.table import find_privileges
 from swarm.model.quote import quoted
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.model.states import MountType, NetworkMode, PidMode
 
-PRIVILEGED = "privileged"
-HOST_NAMESPACES = "host-namespaces"
-DEVICES = "devices"
-BINDS = "binds"
+PRIVILEGED = Privilege.PRIVILEGED.value
+HOST_NAMESPACES = Privilege.HOST_NAMESPACES.value
+DEVICES = Privilege.DEVICES.value
+BINDS = Privilege.BINDS.value
 KINDS: Mapping[str, str] = MappingProxyType(
     {
-        PRIVILEGED: "containers that may do everything that root may",
+        PRIVILEGED: "privileged containers, and those with added capabilities or a weaker sandbox",
         HOST_NAMESPACES: "containers with the node's processes, network, shared memory, users, control groups or host name",
         DEVICES: "containers with devices or GPUs of the node",
-        BINDS: "containers with directories of the node",
+        BINDS: "containers with directories of the node, also through a volume's driver or options",
     }
 )
 """What each kind stands for, in words."""
@@ -26,7 +27,6 @@ GPU = "gpu"
 """The resource that nodes offer for each GPU that they find."""
 _DESCRIBED = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm")
 """The beginnings of the devices that nodes describe."""
-_HOST = "host"
 
 
 def refusals(text: str) -> tuple[str, ...]:
@@ -39,19 +39,10 @@ def refusals(text: str) -> tuple[str, ...]:
 
 
 def powers_of(spec: ServiceSpec) -> frozenset[str]:
-    """The kinds that the tasks ask for. Plain processes have their user's rights, and no others."""
-    container = spec.task.runtime
-    if type(container) is not ContainerSpec:
+    """Return the refusable kinds that the allow-list finds in the tasks. Plain processes have their user's rights only."""
+    if type(spec.task.runtime) is not ContainerSpec:
         return frozenset()
-    isolation = container.isolation
-    shared = (isolation.ipc, isolation.userns, isolation.cgroupns, isolation.uts)
-    asked = {
-        PRIVILEGED: isolation.privileged,
-        HOST_NAMESPACES: _HOST in shared or container.pid is PidMode.HOST or container.network is NetworkMode.HOST,
-        DEVICES: bool(container.devices or isolation.gpus),
-        BINDS: any(mount.type is MountType.BIND for mount in container.mounts),
-    }
-    return frozenset([kind for kind, is_asked in asked.items() if is_asked])
+    return frozenset({DEVICES if one is Privilege.GPUS else one.value for one in find_privileges(spec)} & KINDS.keys())
 
 
 def gpus_of(spec: ServiceSpec) -> int:

@@ -19,6 +19,13 @@ from swarm.model.states import FileKind, MountType
 KINDS = ("nfs", "cifs")
 LOGIN = "credentials"
 """The volume option that names the secret with the login. The engine never sees the option itself."""
+LOGIN_KEYS = frozenset({"username", "user", "password", "pass", "password2", "pass2", "domain", "dom", "workgroup"})
+"""The keys of a credentials file, as mount.cifs(8) reads it."""
+REMOUNT_FLAGS = frozenset({
+    "bind", "rbind", "move", "remount", "private", "rprivate", "shared", "rshared", "slave", "rslave", "unbindable",
+    "runbindable",
+})  # fmt: skip
+"""The mount options with which mount(2) ignores the file system type, and works on paths of the node."""
 _REMOTE = frozenset({"nfs", "nfs4", "cifs", "smb3"})
 _VERSION = re.compile(r"(?:nfs)?vers=")
 _NFS_VERSION = "nfsvers=4"
@@ -93,15 +100,26 @@ def without_login(options: Mapping[str, str]) -> dict[str, str]:
 
 
 def with_login(options: Mapping[str, str], content: str) -> dict[str, str]:
-    """The options for the engine. `content` has lines `username=...` and `password=...`, as mount.cifs(8) reads them."""
+    """Return the options for the engine. `content` has lines `username=...`, `password=...` and `domain=...`.
+
+    Raises `ValueError` for a line that would set any other mount option. The message contains nothing of the secret.
+    """
     login = []
-    for line in content.splitlines():
+    for number, line in enumerate(content.splitlines(), 1):
         name, equals, value = line.lstrip().partition("=")
-        if equals:
-            value = (
-                value.replace(",", ",,") if _PASSWORD.match(f"{name}=") else value
-            )  # as the kernel reads a comma of it
-            login.append(f"{name.strip()}={value}")
+        name = name.strip().lower()
+        if not equals or name.startswith("#"):
+            continue
+        if name not in LOGIN_KEYS:
+            raise ValueError(
+                f"line {number} sets something other than username, password or domain; move it to the mount"
+            )
+        if "," in value and not name.startswith("pass"):
+            raise ValueError(f"line {number} has a comma, which only a password may contain")
+        # The kernel reads two commas as one, but the engine looks for mount flags before the kernel sees the text.
+        if not REMOUNT_FLAGS.isdisjoint(value.split(",")[1:]):
+            raise ValueError(f"the engine would read a part of line {number} as a mount flag; choose another password")
+        login.append(f"{name}={value.replace(',', ',,')}")
     shown = without_login(options)
     return {**shown, "o": ",".join(filter(None, [shown.get("o", ""), *login]))}
 

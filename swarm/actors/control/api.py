@@ -14,6 +14,7 @@ from functools import partial
 from attrs import evolve
 
 from swarm.actors.control import network_requests, views
+from swarm.actors.control.authorization import authorize_changes
 from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.driver_volumes import with_driver_volumes
 from swarm.actors.control.foresight import ForesightApi
@@ -151,11 +152,12 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
             former = None if update is None else find_service(view, update.id)
             (spec, warnings), now = accept_request(view, self._author(turn), request, former), self._clock.now()
             if update is None:
-                writes.create_service(view, spec, NodeId(""), now, self._manager.entropy)
+                _, group = writes.create_service(view, spec, NodeId(""), now, self._manager.entropy)
                 service = Service(ServiceId(""), spec)
             else:
-                writes.update_service(view, update.id, update.version, spec, NodeId(""), now)
+                group = writes.update_service(view, update.id, update.version, spec, NodeId(""), now)
                 service = find_service(view, update.id)
+            authorize_changes(view, group, self._author(turn))
             slices = preview_slices(view.dump(), view.version, spec, now, self._manager.entropy)
             return views.planned(service, warnings, await in_slices(slices))
 

@@ -5,9 +5,9 @@ A login token belongs to one person and lets in one machine. The managers keep a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
-from attrs import evolve
+from attrs import astuple, evolve
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.lookup import the_cluster
@@ -19,12 +19,14 @@ from swarm.ca.identity import PeerRole
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, TokenError, check_root, new_token, parse_token, secret_digest
 from swarm.model.changes import Group, Update
 from swarm.model.ids import Instant, NodeId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster
-from swarm.model.people import Access, Person, name_problem
+from swarm.model.people import Access, Person, Quota, is_in_stack, name_problem
 from swarm.model.quote import quoted
 from swarm.model.rules import validate
 from swarm.model.store.node_names import author_name
 from swarm.model.store.view import StoreView
+from swarm.plan.quotas import measure_user
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -45,6 +47,7 @@ from swarm.wire.signer import Ask, issue
 PEOPLE_MAX = 1_000
 """All of them are in the cluster object, which every login replaces."""
 STACKS_MAX = 100
+QUOTA_MAX = (1 << 63) - 1
 CERTIFICATE_S = 30 * 86400.0
 """A machine that is used renews its certificate long before."""
 LOGIN_S_MIN = 60.0
@@ -79,7 +82,9 @@ class PeopleApi(OperatorsActor):
                 check_expiry(request.expires_s)
                 person, token = invited(cluster, person, now + request.expires_s, self._manager.entropy)
             group = _storing(cluster, person)
-            return group, lambda after: Invitation(view_of(person, now), token, self._manager.advertised())
+            warnings = tuple(describe_overlaps(view, person, request.stacks or ()))
+            address = self._manager.advertised()
+            return group, lambda after: Invitation(describe_user(after, person, now), token, address, warnings)
 
         self._write(turn, decide)
 
@@ -88,7 +93,12 @@ class PeopleApi(OperatorsActor):
 
         def answer(view: StoreView) -> tuple[PersonView, ...]:
             now = self._clock.now()
-            return tuple([view_of(each, now) for each in sorted(the_cluster(view).people, key=lambda each: each.name)])
+            return tuple(
+                [
+                    describe_user(view, each, now)
+                    for each in sorted(the_cluster(view).people, key=lambda each: each.name)
+                ]
+            )
 
         self._read(turn, False, answer)
 
@@ -109,7 +119,9 @@ class PeopleApi(OperatorsActor):
     def who_am_i(self, request: WhoAmI, turn: Turn[PersonView]) -> None:
         """What the caller may do."""
         name = turn.caller.node_id
-        self._read(turn, False, lambda view: view_of(found(the_cluster(view).people, name), self._clock.now()))
+        self._read(
+            turn, False, lambda view: describe_user(view, found(the_cluster(view).people, name), self._clock.now())
+        )
 
     @on(LogIn)
     def log_in(self, request: LogIn, turn: Turn[PersonCertificate]) -> None:
@@ -172,6 +184,7 @@ def written(people: Sequence[Person], request: WritePerson, now: Instant, author
         stacks=person.stacks if request.stacks is None else tuple(dict.fromkeys(request.stacks)),
         has_power=person.has_power if request.has_power is None else request.has_power,
     )
+    person = _apply_quota(person, request.quota)
     if len(person.stacks) > STACKS_MAX:
         raise SwarmError(ErrorCode.INVALID, f"a user has {STACKS_MAX} stacks at most")
     for stack in request.stacks or ():
@@ -184,6 +197,39 @@ def written(people: Sequence[Person], request: WritePerson, now: Instant, author
         text = f"--stack and --allow-power are for deployers; {person.name} is {with_article(person.access)}"
         raise SwarmError(ErrorCode.INVALID, text, {"hint": 'to take them away: --stack "" --no-allow-power'})
     return person
+
+
+def _apply_quota(person: Person, quota: Quota | None) -> Person:
+    """Return the user with the requested quota. Only deployers have one."""
+    if quota == Quota() or (quota is None and person.access is not Access.DEPLOYER):
+        return evolve(person, quota=None)
+    if quota is None:
+        return person
+    if person.access is not Access.DEPLOYER:
+        raise SwarmError(ErrorCode.INVALID, f"--quota is for deployers; {person.name} is {with_article(person.access)}")
+    if not all(most is None or 0 <= most <= QUOTA_MAX for most in astuple(quota)):
+        raise SwarmError(ErrorCode.INVALID, "a quota is negative or too large")
+    return evolve(person, quota=quota)
+
+
+def describe_overlaps(view: StoreView, person: Person, stacks: Sequence[str]) -> Iterator[str]:
+    """Warn of stacks that contain each other: `shop` covers all of `shop_blog`, because ownership goes by prefix."""
+    others = [
+        (stack, f" of {one.name}")
+        for one in the_cluster(view).people
+        if one.name != person.name
+        for stack in one.stacks
+    ]
+    labels = {service.spec.labels.get(STACK_LABEL, "") for service in view.services()} if stacks else set()
+    others += [(label, "") for label in sorted(labels - {"", *(stack for stack, _ in others)})]
+    for stack in stacks:
+        for other, owner in others:
+            if other.casefold() in map(str.casefold, person.stacks):
+                continue
+            if is_in_stack(other, stack):
+                yield f"stack {stack} includes stack {other}{owner}, so {person.name} may change that too"
+            elif is_in_stack(stack, other):
+                yield f"stack {stack} is part of stack {other}{owner}, whose deployers may change it too"
 
 
 def invited(cluster: Cluster, person: Person, until: float, entropy: Entropy) -> tuple[Person, str]:
@@ -230,7 +276,13 @@ def view_of(person: Person, now: Instant) -> PersonView:
         bool(person.token) and now < person.token_until,
         person.created_at,
         person.created_by,
+        person.quota,
     )
+
+
+def describe_user(view: StoreView, person: Person, now: Instant) -> PersonView:
+    """Return the user as others see them, with the usage of their quota."""
+    return evolve(view_of(person, now), usage=None if person.quota is None else measure_user(view, person))
 
 
 def _storing(cluster: Cluster, person: Person) -> Group:

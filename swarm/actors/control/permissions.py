@@ -1,31 +1,44 @@
-"""What people may ask for: one rule for each message. Pure.
+"""The rule for each message that a user may send. Pure.
 
-The router asks `permit` before a person's message reaches an actor, on the manager that answers it. A message without a rule is
-for admins. `veil` takes out of an answer what somebody may not see.
+The router calls `permit` before a user's message reaches an actor, on the manager that answers it. A message without a
+rule is for admins. The fields of a deployer's request go through the same allow-list as specs do. `authorization.py`
+checks the resulting revisions, and `replies.py` filters the reply.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, TypeAlias
 
 from attrs import frozen
 
 from swarm.actors.control.lookup import find_service, find_task
+from swarm.actors.control.refusals import refuse_requirements
 from swarm.actors.control.replies import veil
 from swarm.ca.identity import Peer
-from swarm.executors.programs import Program
-from swarm.model.labels import STACK_LABEL
-from swarm.model.mounts import driver_volumes as mounted_volumes
-from swarm.model.mounts import group_of
+from swarm.executors.programs import Copy, Program
+from swarm.model.access.privileges import Privilege, Requirement
+from swarm.model.access.table import LABELS, SPEC_VERDICTS
+from swarm.model.access.verdicts import (
+    FREE,
+    NESTED,
+    AllowList,
+    Surroundings,
+    Verdict,
+    VerdictKind,
+    allow_fields,
+    require_own_names,
+    require_privilege,
+)
 from swarm.model.people import Access, Person, owns
-from swarm.model.quote import quoted
-from swarm.model.rules.power import powers
-from swarm.model.specs import ContainerSpec, Measure, ServiceSpec
-from swarm.model.states import FileKind, MountType
+from swarm.model.quote import brief, quoted
+from swarm.model.rules.limits import length_problems
+from swarm.model.specs import ServiceSpec
+from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
-from swarm.plan.schedule.companions import companion_of
+from swarm.plan.access.requirements import describe_surroundings, drop_permitted, find_new_requirements
+from swarm.plan.access.revisions import find_root_access
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     control,
@@ -67,120 +80,110 @@ class Rule:
     check: Check = lambda view, person, message: None
 
 
-# --- what belongs to whom ----------------------------------------------------------------------------------------------
-def _mine(changed: Callable[[StoreView, Any], Iterable[str]]) -> Check:
-    """All of these names must belong to the person's stacks."""
-
-    def check(view: StoreView, person: Person, message: Any) -> None:
-        for name in changed(view, message):
-            require_own(person, name)
-
-    return check
+# --- fields of requests ------------------------------------------------------------------------------------------------
+def _check_subnet(request: networks.CreateNetwork, subnet: str, surroundings: Surroundings) -> Iterator[Requirement]:
+    """Every node routes the subnet to the network, which cuts the node off from other machines in that range."""
+    if not surroundings.is_pool_subnet(subnet):
+        text = f"--subnet {brief(subnet)}, which is not a /16 or smaller in the cluster's address pools (omit it to get one)"
+        yield Requirement("--subnet", text, Privilege.NODE_NETWORK)
 
 
-def _made_volume(view: StoreView, person: Person, message: driver_volumes.CreateDriverVolume) -> None:
-    """The volume and the secrets that its driver gets must be the person's own. What a driver has already may be anybody's."""
-    for name in filter(None, (message.spec.name, message.spec.group, *message.spec.secrets.values())):
-        require_own(person, name)
-    if message.spec.handle:
-        _require_power(person, "use --handle: the volume may belong to others")
+def _check_engine_connection(
+    request: programs.RunProgram, wanted: object, facts: Surroundings
+) -> Iterator[Requirement]:
+    if isinstance(wanted, programs.EngineConnection):
+        yield Requirement("the engine", "a connection to the engine", Privilege.PRIVILEGED)
+    else:
+        yield from REQUESTS.find_requirements(wanted, facts)
 
 
-def _require_power(person: Person, to: str) -> None:
-    if person.access is not Access.ADMIN and not person.has_power:
-        hint = f"an admin allows it: swarm user update {person.name} --allow-power"
-        raise SwarmError(ErrorCode.DENIED, f"{person.name} may not {to}", {"hint": hint})
+# A secret driver returns content by name and labels, so whoever chooses those can read what belongs to others.
+_SECRET_DRIVER = require_privilege("--driver", Privilege.STORAGE)
+_OWN_VOLUME = require_own_names("NAME", "volume")
+_OWN_FILE = require_own_names("NAME", "the name")
+REQUESTS = AllowList({
+    **SPEC_VERDICTS,
+    # The rules below resolve `who` and `id`, and compare a service's `spec` with the one that it replaces.
+    control.CreateService: allow_fields("spec plan_only message"),
+    control.UpdateService: allow_fields("id version spec plan_only message"),
+    control.RollbackService: allow_fields("who to_revision message"),
+    control.RemoveService: allow_fields("who"),
+    runs.StartRun: allow_fields("who"),
+    programs.RunProgram: {
+        "wanted": Verdict(VerdictKind.NESTED, _check_engine_connection),
+        **allow_fields("who session inbox"),
+    },
+    Program: {
+        "privileged": require_privilege("--privileged", Privilege.PRIVILEGED),
+        **allow_fields("command has_terminal has_input user dir env rows columns"),
+    },
+    Copy: allow_fields("path is_written keeps_owners"),
+    programs.FindFile: allow_fields("path"),
+    programs.EngineConnection: {},
+    networks.CreateNetwork: {
+        "name": require_own_names("NAME", "network"),
+        "labels": LABELS,
+        "subnet": Verdict(VerdictKind.LISTED_VALUES, _check_subnet),
+        "subnet_ipv6": require_privilege("--subnet", Privilege.NODE_NETWORK),
+        **allow_fields("is_internal mtu is_encrypted is_attachable has_ipv6"),
+    },
+    networks.RemoveNetworks: {"names": require_own_names("NAME", "network")},
+    volumes.SetCopies: {"name": _OWN_VOLUME, **allow_fields("count every_s on_loss may_create max_age_s")},
+    volumes.RemoveVolumes: {"names": _OWN_VOLUME, "force": FREE},
+    driver_volumes.CreateDriverVolume: {"spec": NESTED},
+    driver_volumes.UpdateDriverVolume: {"name": _OWN_VOLUME, "availability": FREE},
+    secrets.CreateFile: {"name": _OWN_FILE, "labels": LABELS, "driver": _SECRET_DRIVER, **allow_fields("kind data template")},
+    secrets.UpdateFile: {
+        "name": _OWN_FILE,
+        "labels": LABELS,
+        **allow_fields("kind data labels_removed leave plan_only template driver"),  # `_check_file_update` has `driver`
+    },
+    secrets.RemoveFiles: {"names": _OWN_FILE, "kind": FREE},
+})  # fmt: skip
+"""The verdict for every field of the requests that only deployers and admins may send."""
 
 
-def require_own(person: Person, name: str) -> None:
-    """Raise DENIED unless what has this name belongs to the person's stacks."""
+# --- the objects that requests name ------------------------------------------------------------------------------------
+def require_own(person: Person, name: str, action: str = "change") -> None:
+    """Raise DENIED unless the name belongs to the user's stacks."""
     if not owns(person, name):
-        stacks = ", ".join(person.stacks) or "none"
-        text = f"{person.name} may not change {quoted(name)}; what belongs to {person.name}: {stacks}"
-        hint = (
-            f"its name has to be that of a stack, or begin with it, like {person.stacks[0]}_NAME"
-            if person.stacks
-            else ""
-        )
-        raise SwarmError(ErrorCode.DENIED, text, {"hint": hint} if hint else {})
+        refuse_requirements(person, [Requirement("NAME", quoted(name), name=name)], action)
 
 
-def _service(view: StoreView, message: Any) -> Iterator[str]:
-    yield find_service(view, message.who).spec.name
+def _check_service_owner(view: StoreView, person: Person, message: Any) -> None:
+    require_own(person, find_service(view, message.who).spec.name)
 
 
-def _new_service(view: StoreView, person: Person, message: control.CreateService) -> None:
+def _check_new_service(view: StoreView, person: Person, message: control.CreateService) -> None:
     _check_spec(view, person, message.spec, None)
 
 
-def _changed_service(view: StoreView, person: Person, message: control.UpdateService) -> None:
+def _check_changed_service(view: StoreView, person: Person, message: control.UpdateService) -> None:
     former = find_service(view, message.id).spec
     require_own(person, former.name)
     _check_spec(view, person, message.spec, former)
 
 
-def _rolled_back(view: StoreView, person: Person, message: control.RollbackService) -> None:
-    """The way back is a change like any other, or it would return what an admin has taken away."""
-    service = find_service(view, message.who)
-    require_own(person, service.spec.name)
-    number = service.previous if message.to_revision is None else message.to_revision
-    if number is not None and (revision := view.revision(service.id, number)) is not None:
-        _check_spec(view, person, revision.spec, service.spec)
-
-
 def _check_spec(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> None:
-    """Refuse a spec that reaches into other stacks, or to the node. What an admin has set may stay as it is."""
-    if person.access is Access.ADMIN:
-        return
+    """Refuse before the spec is validated, or the error would reveal whether another stack's secret exists."""
     require_own(person, spec.name)
-    for name in _used(view, spec):
-        if former is None or name not in _used(view, former):
-            require_own(person, name)
-    runs_other = former is None or former.task != spec.task or not _sources(spec) <= _sources(former)
-    if runs_other and (found := powers(spec)):
-        _require_power(person, f"use {found[0]}: it gives power over the whole node")
+    if not any(length_problems(spec)):  # validation refuses an oversized spec before it looks at anything else
+        refuse_requirements(person, find_new_requirements(view, person, spec, former), service=spec.name)
 
 
-def _sources(spec: ServiceSpec) -> set[tuple[Measure, str]]:
-    """The commands that run beside the service's tasks, and the pages that their nodes ask for."""
-    metrics = spec.autoscale.metrics if spec.autoscale is not None else ()
-    return {(metric.measure, metric.source) for metric in metrics if metric.source}
-
-
-def _used(view: StoreView, spec: ServiceSpec) -> set[str]:
-    """What the service shares with others: secrets, configs, volumes, closed networks, another service's own
-    network, and the stack that it claims."""
-    used = {use.name for use in spec.task.files}
-    for use in spec.task.networks:
-        network = view.networks.named(use.name)
-        if network is None or not network.is_attachable:
-            used.add(use.name)
-    if isinstance(spec.task.runtime, ContainerSpec):
-        mounts = spec.task.runtime.mounts
-        used.update(mount.source for mount in mounts if mount.type is MountType.VOLUME and mount.source)
-        used.update(group_of(source) or source for source in mounted_volumes(spec))
-    if companion := companion_of(spec):
-        used.add(companion)
-    if stack := spec.labels.get(STACK_LABEL, ""):
-        used.add(stack)
-    return used
-
-
-def _written_file(view: StoreView, person: Person, message: secrets.CreateFile | secrets.UpdateFile) -> None:
-    """A secret driver goes by the names and labels of what it is asked for, so these may not be chosen by everybody."""
-    require_own(person, message.name)
+def _check_file_update(view: StoreView, person: Person, message: secrets.UpdateFile) -> None:
     former = view.files.newest(message.kind, message.name)
-    if message.driver or (former is not None and former.driver):
-        _require_power(person, "use a secret driver: it may give away what belongs to others")
+    if driver := message.driver or (former is not None and former.driver):
+        refuse_requirements(person, drop_permitted(person, _SECRET_DRIVER.check(message, driver, Surroundings())))
 
 
-def _seen_secret(view: StoreView, person: Person, message: secrets.InspectFile) -> None:
+def _check_secret_reader(view: StoreView, person: Person, message: secrets.InspectFile) -> None:
     if message.kind is FileKind.SECRET:
-        require_own(person, message.name)
+        require_own(person, message.name, "read secret")
 
 
-def _program(view: StoreView, person: Person, message: programs.RunProgram) -> None:
-    """A program in a task can do all that the task can."""
+def _check_exec(view: StoreView, person: Person, message: programs.RunProgram) -> None:
+    """An exec process has the access of its task, whose revision may be older than the service's."""
     try:
         service = find_service(view, message.who)
     except SwarmError:
@@ -188,17 +191,19 @@ def _program(view: StoreView, person: Person, message: programs.RunProgram) -> N
         if found is None:
             raise
         service = found
-    require_own(person, service.spec.name)
+    name = service.spec.name
+    require_own(person, name, "run programs in")
     running = {task.revision: task for task in view.tasks_of_service(service.id) if not task.status.state.is_terminal}
-    specs = [view.spec_of(task) or service.spec for task in running.values()]
-    if isinstance(message.wanted, Program) and message.wanted.privileged:
-        _require_power(person, "run privileged programs: they have power over the whole node")
-    if isinstance(message.wanted, programs.EngineConnection) or any(map(powers, specs)):
-        _require_power(person, f"run programs in {service.spec.name}, whose tasks have power over their node")
+    for spec in (service.spec, *filter(None, map(view.spec_of, running.values()))):
+        refuse_requirements(person, find_root_access(view, person, spec), f"run programs in {name}, whose tasks have")
+        if revoked := find_new_requirements(view, person, spec, service.spec):
+            text = f"{person.name} may not run programs in {name} while its old tasks still have {revoked[0].option}"
+            raise SwarmError(ErrorCode.DENIED, text, {"hint": f"swarm svc ps {name} shows the update's progress"})
 
 
 # --- the table ---------------------------------------------------------------------------------------------------------
 _READ = Rule(Access.VIEWER)
+_DEPLOY = Rule(Access.DEPLOYER)
 RULES: dict[type, Rule] = {
     WhoAmI: _READ,
     RenewLogin: _READ,
@@ -229,25 +234,25 @@ RULES: dict[type, Rule] = {
     volumes.ListVolumeDirectories: _READ,
     roots.GetRoot: _READ,
     secrets.ListFiles: _READ,
-    secrets.InspectFile: Rule(Access.VIEWER, _seen_secret),
+    secrets.InspectFile: Rule(Access.VIEWER, _check_secret_reader),
     secrets.ReadConfig: _READ,
-    control.CreateService: Rule(Access.DEPLOYER, _new_service),
-    control.UpdateService: Rule(Access.DEPLOYER, _changed_service),
-    control.RollbackService: Rule(Access.DEPLOYER, _rolled_back),
-    control.RemoveService: Rule(Access.DEPLOYER, _mine(_service)),
-    runs.StartRun: Rule(Access.DEPLOYER, _mine(_service)),
-    programs.RunProgram: Rule(Access.DEPLOYER, _program),
     images.ListImages: _READ,
     usage.GetUsage: _READ,
-    networks.CreateNetwork: Rule(Access.DEPLOYER, _mine(lambda view, message: [message.name])),
-    networks.RemoveNetworks: Rule(Access.DEPLOYER, _mine(lambda view, message: message.names)),
-    volumes.SetCopies: Rule(Access.DEPLOYER, _mine(lambda view, message: [message.name])),
-    driver_volumes.CreateDriverVolume: Rule(Access.DEPLOYER, _made_volume),
-    driver_volumes.UpdateDriverVolume: Rule(Access.DEPLOYER, _mine(lambda view, message: [message.name])),
-    volumes.RemoveVolumes: Rule(Access.DEPLOYER, _mine(lambda view, message: message.names)),
-    secrets.CreateFile: Rule(Access.DEPLOYER, _written_file),
-    secrets.UpdateFile: Rule(Access.DEPLOYER, _written_file),
-    secrets.RemoveFiles: Rule(Access.DEPLOYER, _mine(lambda view, message: message.names)),
+    control.CreateService: Rule(Access.DEPLOYER, _check_new_service),
+    control.UpdateService: Rule(Access.DEPLOYER, _check_changed_service),
+    control.RollbackService: Rule(Access.DEPLOYER, _check_service_owner),
+    control.RemoveService: Rule(Access.DEPLOYER, _check_service_owner),
+    runs.StartRun: Rule(Access.DEPLOYER, _check_service_owner),
+    programs.RunProgram: Rule(Access.DEPLOYER, _check_exec),
+    networks.CreateNetwork: _DEPLOY,
+    networks.RemoveNetworks: _DEPLOY,
+    volumes.SetCopies: _DEPLOY,
+    driver_volumes.CreateDriverVolume: _DEPLOY,
+    driver_volumes.UpdateDriverVolume: _DEPLOY,
+    volumes.RemoveVolumes: _DEPLOY,
+    secrets.CreateFile: _DEPLOY,
+    secrets.UpdateFile: Rule(Access.DEPLOYER, _check_file_update),
+    secrets.RemoveFiles: _DEPLOY,
 }
 _ADMIN = Rule(Access.ADMIN)
 
@@ -261,8 +266,12 @@ def permit(view: StoreView, person: Person, message: Any) -> None:
     """Raise DENIED unless the person may send this message."""
     rule = rule_for(type(message))
     require(person, rule.access)
-    if person.access is not Access.ADMIN:
-        rule.check(view, person, message)
+    if person.access is Access.ADMIN:
+        return
+    if rule.access is Access.DEPLOYER:
+        required = REQUESTS.find_requirements(message, describe_surroundings(view, person))
+        refuse_requirements(person, drop_permitted(person, required))
+    rule.check(view, person, message)
 
 
 def require(person: Person, access: Access, what: str = "this") -> None:

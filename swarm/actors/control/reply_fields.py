@@ -37,7 +37,7 @@ from swarm.model.objects import (
     TaskStatus,
     UpdateStatus,
 )
-from swarm.model.people import Person, owns
+from swarm.model.people import Person, Quota, QuotaUsage, owns
 from swarm.model.reasons import Blocked, Reason
 from swarm.model.runs import Run
 from swarm.model.shares import LOGIN
@@ -403,7 +403,9 @@ VERDICTS: Mapping[type, Mapping[str, Verdict]] = {
     NetworkCreated: _show("network", warnings=_filter_texts),
     FileWritten: _show("file is_new services"),
     # The cluster and its users
-    PersonView: _show("name access stacks has_power is_invited created_at created_by"),
+    PersonView: _show("name access stacks has_power is_invited created_at created_by quota usage"),
+    Quota: _show("nano_cpus memory_bytes tasks"),
+    QuotaUsage: _show("nano_cpus memory_bytes tasks"),
     PersonCertificate: _show("name pem root_pem cluster_id managers"),
     Cluster: _show(
         "id settings root_certificate tokens removed_nodes created_at version rotation lock changed_at changed_by "

@@ -31,6 +31,7 @@ from swarm.model.objects import Node, Volume
 from swarm.model.states import Role
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.doctor.access_findings import find_excess_privileges
 from swarm.plan.doctor.cluster import MemberState, cluster_findings
 from swarm.plan.doctor.facts import Answer, Check, Finding, Partner, WayFacts
 from swarm.plan.doctor.node_findings import Examined, Norm, node_findings, usual_clock_s, with_locked
@@ -96,7 +97,7 @@ class Doctor(OperatorsActor):
         findings = await self._judge(view, examined, ways, is_whole=one is None)
         used = await used_services(self._manager, view, examined, self._entropy.new(), images=request.images)
         findings += used.findings
-        findings += await self._judge_volumes(view)
+        findings += await self._judge_objects(view)
         write_s = 0.0
         if one is None:
             write_s, problems = await self._try_log()
@@ -176,8 +177,8 @@ class Doctor(OperatorsActor):
                 await trio.lowlevel.checkpoint()
         return found
 
-    async def _judge_volumes(self, view: StoreView) -> list[Finding]:
-        """What fails for volumes, then the tasks that wait for others. Both may change during the pauses."""
+    async def _judge_objects(self, view: StoreView) -> list[Finding]:
+        """Return the findings about volumes, then those about services. Both may change at each checkpoint."""
         found: list[Finding] = []
         troubled: set[str] = set()
         volumes: list[Volume | DriverVolume] = [*view.volumes.all(), *view.volumes.of_drivers.all()]
@@ -189,6 +190,7 @@ class Doctor(OperatorsActor):
                 await trio.lowlevel.checkpoint()
         for count, service in enumerate(list(view.services()), 1):
             found += wait_findings(view, service, troubled, self._clock.now())
+            found += find_excess_privileges(view, service)
             if count % SLICE == 0:
                 await trio.lowlevel.checkpoint()
         return found

@@ -41,27 +41,43 @@ Power = Annotated[
         show_default=False,
     ),
 ]
+QuotaText = Annotated[
+    str | None,
+    typer.Option(
+        "--quota",
+        metavar="LIMITS",
+        help="The most that a deployer's stacks may use, as in cpu=4,memory=8G,tasks=50; none removes the quota",
+    ),
+]
 Expires = Annotated[str, typer.Option("--expires", help="How long the printed line works")]
 
 
 @user.command("add")
 @with_context
 def add(
-    context: Context, name: Name, role: Role = None, stack: Stacks = None, power: Power = None, expires: Expires = "24h"
+    context: Context,
+    name: Name,
+    role: Role = None,
+    stack: Stacks = None,
+    power: Power = None,
+    expires: Expires = "24h",
+    quota: QuotaText = None,
 ) -> None:
     """Add a user, and print the line that they run on their own machine."""
     from swarm.commands import people
 
-    people.add(context, name, role, stack, power, expires)
+    people.add(context, name, role, stack, power, expires, quota)
 
 
 @user.command("update")
 @with_context
-def update(context: Context, name: Name, role: Role = None, stack: Stacks = None, power: Power = None) -> None:
+def update(
+    context: Context, name: Name, role: Role = None, stack: Stacks = None, power: Power = None, quota: QuotaText = None
+) -> None:
     """Change what a user may do. It counts at once."""
     from swarm.commands import people
 
-    people.update(context, name, role, stack, power)
+    people.update(context, name, role, stack, power, quota)
 
 
 @user.command("invite")

@@ -23,9 +23,11 @@ from swarm.executors.docker.config import (
     stack_network_name,
     with_network_mode,
 )
+from swarm.executors.docker.confinement import apply_quota_caps, check_container
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.executors.docker.container_programs import ContainerPrograms
 from swarm.executors.docker.engine_events import Changes
+from swarm.executors.docker.image_access import check_image
 from swarm.executors.docker.inspected import (
     CREATED,
     first_ids,
@@ -35,6 +37,7 @@ from swarm.executors.docker.output import Pump
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.task_volumes import make_volumes, volumes_left, volumes_of_image, with_volumes
 from swarm.executors.files import hand_over
+from swarm.model.access.privileges import Privilege
 from swarm.model.addresses.subnets import bridge_name
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
@@ -84,11 +87,9 @@ class OwnContainer:
         self._companion = companion
         self.name = workload.name
         self._networks = [bridge_name(place.number) for place in workload.networks]
-        self._config: JsonObject = container_config(
-            workload,
-            spec,
-            "".join(self._networks[:1]),
-            services.networks.resolver_file(workload.networks, spec.dns_options),
+        self._resolver_file = services.networks.resolver_file(workload.networks, spec.dns_options)
+        self._config = container_config(
+            apply_quota_caps(workload), spec, "".join(self._networks[:1]), self._resolver_file
         )
         labels = self._config["Labels"]
         assert isinstance(labels, dict), "every container has some"
@@ -164,6 +165,7 @@ class OwnContainer:
             source = image or self._spec.image
             image_volumes = await self._engine.call(partial(volumes_of_image, image=source), is_read=True)
             config = with_volumes(config, left, image_volumes)
+        await self._check_confinement(config, left.values())
         # From the Engine API's JSON, since the SDK's keyword arguments lag behind it.
         create = methodcaller("create_container_from_config", config, self.name)
         try:
@@ -178,6 +180,17 @@ class OwnContainer:
                 raise ExecutorError(f"cannot make a container of image {self._spec.image}: {error}") from None
             if await self.inspect() is None:
                 raise ExecutorError(f"the name {self.name} is taken by a container that is not this task's") from None
+
+    async def _check_confinement(self, config: JsonObject, inherited: Collection[str]) -> None:
+        """Raise `ExecutorError` if the final configuration exceeds what the revision was granted."""
+        confinement, runtime = self._workload.spec.confinement, self._workload.spec.task.runtime
+        if confinement is None:
+            return
+        assert isinstance(runtime, ContainerSpec), "this executor runs only containers"
+        shares = {mount.source for mount in self._spec.mounts} - {mount.source for mount in runtime.mounts}
+        await check_container(self._engine, self._workload, config, self._resolver_file, {*shares, *inherited})
+        if Privilege.CHOSEN_IMAGE not in confinement.granted:
+            await check_image(self._engine, self._workload, str(config["Image"]))
 
     async def inspect(self) -> dict[str, Any] | None:
         """The task's container. Ignores a container with the same name that does not belong to the task."""

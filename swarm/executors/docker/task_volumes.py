@@ -25,15 +25,17 @@ from swarm.executors.docker.config import (
     JsonObject,
     volumes_to_make,
 )
+from swarm.executors.docker.confinement import check_new_volume
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.shares import login_of, with_login
+from swarm.model.shares import LOGIN_KEYS, login_of, with_login
 from swarm.model.specs import EXTERNAL, ContainerSpec, GlobalJob, Mount, ReplicatedJob
 from swarm.model.states import MountType
 from swarm.ports.storage import disk
 
 WITH_SUBPATHS = (1, 45)
 """The API from which on engines know subpaths. Older ones, and Podman, mount the whole volume and say nothing."""
-_PASSWORD = re.compile(r"\b(pass(?:word)?2?)=[^, ]*", re.IGNORECASE)
+_LOGIN = re.compile(rf"\b({'|'.join(sorted(LOGIN_KEYS))})=.*", re.IGNORECASE | re.DOTALL)
+"""Matches from the first key of a login to the end, because a password may contain commas and blanks."""
 
 if TYPE_CHECKING:
     from docker import APIClient
@@ -60,7 +62,12 @@ async def make_volumes(engine: Engine, spec: ContainerSpec, workload: Workload |
     for mount in volumes_to_make(spec):
         if workload is not None and (login := login_of(mount, workload.spec.task.files)) is not None:
             content = disk.read_bytes(workload.path_of(login)).decode(errors="surrogateescape")
-            mount = evolve(mount, driver_options=with_login(mount.driver_options, content))
+            try:
+                mount = evolve(mount, driver_options=with_login(mount.driver_options, content))
+            except ValueError as error:
+                raise ExecutorError(f"secret {login.name} is not a valid login for a share: {error}") from None
+        if workload is not None:
+            check_new_volume(workload, mount.source, mount.driver, mount.driver_options)
         found = await engine.call(partial(_create_volume, mount=mount), failing_is_final=True)
         if problem := other_options(mount, found):
             raise ExecutorError(problem)
@@ -90,8 +97,8 @@ def other_options(mount: Mount, found: Mapping[str, Any]) -> str:
 
 
 def _options(options: Mapping[str, str]) -> str:
-    """The options as they are typed, without passwords."""
-    text = _PASSWORD.sub(r"\1=...", " ".join(f"{name}={value}" for name, value in sorted(options.items())))
+    """The options as they are typed, without logins."""
+    text = " ".join(_LOGIN.sub(r"\1=...", f"{name}={value}") for name, value in sorted(options.items()))
     return f"the options {text}" if text else "no options"
 
 

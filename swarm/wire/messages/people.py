@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.ids import Instant
-from swarm.model.people import Access
+from swarm.model.people import Access, Quota, QuotaUsage
 from swarm.runtime.message import Request
 from swarm.wire.registry import ANYONE, OPERATORS, PEOPLE, At, wire_message
 
@@ -22,6 +22,9 @@ class PersonView:
     """Their login line was not used yet, and still works."""
     created_at: Instant = Instant(0.0)
     created_by: str = ""
+    quota: Quota | None = None
+    usage: QuotaUsage | None = None
+    """How much the user's stacks use. None without a quota."""
 
 
 @frozen
@@ -31,6 +34,7 @@ class Invitation:
     person: PersonView
     token: str = field(default="", repr=False)
     address: str = ""
+    warnings: tuple[str, ...] = ()
 
 
 @frozen
@@ -61,6 +65,8 @@ class WritePerson(Request[Invitation]):
     expires_s: float = 86400.0
     revokes: bool = False
     """Refuse the certificates that their machines have."""
+    quota: Quota | None = None
+    """Replaces the whole quota. One without limits removes it."""
 
 
 @wire_message("people.list", to="people", at=At.LEADER, roles=OPERATORS)

@@ -8,25 +8,21 @@ import pytest
 from attrs import evolve
 
 from swarm.actors.control.permissions import Gate, permit, rule_for
-from swarm.actors.control.services.writes import update_service
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.programs import Program
 from swarm.model.changes import Create, Update
-from swarm.model.ids import FileNumber, Instant, RevisionNumber, Version
+from swarm.model.ids import FileNumber, Instant, Version
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network
 from swarm.model.people import Access, Person
 from swarm.model.specs import (
-    Autoscale,
     ContainerSpec,
     DriverVolumeSpec,
     FileUse,
     Isolation,
-    Measure,
     Mount,
     NetworkUse,
     ProcessSpec,
-    ScaleMetric,
     ServiceSpec,
     TaskSpec,
 )
@@ -38,7 +34,6 @@ from swarm.wire.messages.control import (
     GetToken,
     ListServices,
     RemoveService,
-    RollbackService,
     UpdateService,
 )
 from swarm.wire.messages.driver_volumes import CreateDriverVolume
@@ -147,52 +142,6 @@ def test_a_service_cannot_be_renamed_into_or_out_of_reach(world: World) -> None:
     assert bank is not None and shop is not None
     assert is_refused(world, ANNA, UpdateService(bank.id, Version(0), spec("shop_web")))
     assert is_refused(world, ANNA, UpdateService(shop.id, Version(0), spec("bank")))
-
-
-def test_what_an_admin_has_set_may_stay_as_it_is(world: World) -> None:
-    tool = world.store.service_named("shop_tool")
-    assert tool is not None
-    assert not is_refused(world, ANNA, UpdateService(tool.id, Version(0), evolve(tool.spec, labels={"a": "b"})))
-    other = evolve(tool.spec, task=TaskSpec(ProcessSpec(("sh",))))
-    assert is_refused(world, ANNA, UpdateService(tool.id, Version(0), other))
-    assert not is_refused(world, evolve(ANNA, has_power=True), UpdateService(tool.id, Version(0), other))
-
-
-@pytest.mark.parametrize(
-    ("name", "metric", "refused"),
-    [
-        ("shop_tool", ScaleMetric(Measure.COMMAND, 1, "id"), True),
-        ("shop_tool", ScaleMetric(Measure.TOTAL, 1, "id"), True),
-        ("shop_tool", ScaleMetric(Measure.CPU, 70), False),
-        ("shop_web", ScaleMetric(Measure.URL, 1, "http://queue.example/length"), True),
-        ("shop_web", ScaleMetric(Measure.COMMAND, 1, "id"), False),
-    ],
-)
-def test_a_new_metric_gives_no_power(world: World, name: str, metric: ScaleMetric, refused: bool) -> None:
-    """Its command runs beside each task, and its page is asked for by the node."""
-    service = world.store.service_named(name)
-    assert service is not None
-    update = UpdateService(service.id, Version(0), evolve(service.spec, autoscale=Autoscale(1, 2, (metric,))))
-    assert is_refused(world, ANNA, update) is refused
-    assert not is_refused(world, evolve(ANNA, has_power=True), update)
-
-
-@pytest.mark.parametrize("to", [None, RevisionNumber(1)])
-@pytest.mark.parametrize(
-    ("former", "refused"),
-    [
-        (spec("shop_old", evolve(IMAGE, isolation=Isolation(privileged=True))), True),
-        (spec("shop_old", networks=(NetworkUse("bank_back"),)), True),
-        (spec("shop_old", ContainerSpec("httpd")), False),
-    ],
-)
-def test_a_rollback_brings_back_nothing_that_an_admin_has_taken_away(
-    world: World, former: ServiceSpec, refused: bool, to: RevisionNumber | None
-) -> None:
-    service = world.store.service(world.service(former))
-    world.apply(update_service(world.store, service.id, service.version, spec("shop_old"), "", Instant(1.0)))
-    assert is_refused(world, ANNA, RollbackService("shop_old", to)) is refused
-    assert not is_refused(world, ROOT, RollbackService("shop_old", to))
 
 
 def test_a_removed_person_and_an_old_certificate_are_refused(world: World) -> None:

@@ -34,7 +34,7 @@ def machine(image_builder: Callable[[Any], str]) -> Iterator[Machine]:
 def confine(task: Workload, stack: str, **container: Any) -> Workload:
     """Return the workload as a deployer of `stack` would make it, with these fields of its container replaced."""
     spec = evolve(task.spec, task=evolve(task.spec.task, runtime=evolve(task.spec.task.runtime, **container)))
-    return evolve(task, node_id=NODE, spec=evolve(spec, confinement=Confinement(stack)))
+    return evolve(task, node_id=NODE, spec=evolve(spec, confinement=Confinement(stack, granted=("chosen-image",))))
 
 
 def list_bridges(machine: Machine) -> list[str]:
@@ -116,6 +116,10 @@ async def test_confined_container_reaches_only_its_own_stack(machine: Machine) -
             "shop",
             command=("sleep", "60"),
             isolation=Isolation(network_of=f"container:{running['shop2'].handle}"),
+        )
+        sidecar = evolve(
+            sidecar,
+            spec=evolve(sidecar.spec, confinement=Confinement("shop", granted=("chosen-image", "host-namespaces"))),
         )
         async with started(executor, sidecar) as beside:
             assert await asked(machine, beside, running["shop1"].published_at) == running["shop2"].published_at

@@ -7,14 +7,16 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Advance
+from swarm.model.changes import Advance, Update
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
+from swarm.model.people import Access, Person
 from swarm.model.specs import (
     ContainerSpec,
     Global,
     Mode,
+    Mount,
     Placement,
     Port,
     Replicated,
@@ -24,6 +26,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import (
     FailureAction,
+    MountType,
     RestartCondition,
     TaskState,
     UpdateOrder,
@@ -477,3 +480,35 @@ def test_a_start_first_step_that_is_withdrawn_before_it_runs_is_repeated() -> No
     world.pass_time(100)
     assert set(world.programs()) == {"2"}
     assert world.update_state() is UpdateState.COMPLETED
+
+
+@pytest.mark.parametrize(
+    ("stacks", "is_removed", "state"),
+    [
+        (("web",), True, UpdateState.PAUSED),
+        (("web",), False, UpdateState.ROLLBACK_COMPLETED),
+        (("blog",), True, UpdateState.ROLLBACK_COMPLETED),
+    ],
+)
+def test_automatic_rollback_does_not_restore_what_a_deployer_may_not_add(stacks, is_removed, state) -> None:
+    def build(version, *mounts):
+        update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=3600)
+        return evolve(spec(replicas=1, update=update), task=TaskSpec(ContainerSpec(version, mounts=mounts)))
+
+    bind, world = Mount("/h", "/srv", MountType.BIND), World("a")
+    people = (Person("anna", Access.DEPLOYER, stacks),)
+    world.commit(Update(evolve(world.store.cluster, people=people)))
+    world.create(build("1", bind))
+    world.run()
+    world.declare(build("2") if is_removed else build("2", bind))
+    world.run()
+    (task,) = world.running()
+    world.report(task.id, TaskState.FAILED)  # the deployer ends the program with exec
+    world.run()
+    if state is UpdateState.PAUSED:
+        assert "only an admin may roll back to revision 1" in world.service().update_status.message
+        world.pass_time(60)
+        assert [world.store.spec_of(task).task.runtime.mounts for task in world.live()] == [()]
+    else:
+        world.pass_time(60)
+    assert world.update_state() is state

@@ -163,7 +163,8 @@ class VolumeKeeper:
             for one in runtime.mounts
         ]
         runtime = evolve(runtime, mounts=tuple(mounts))
-        return evolve(workload, spec=evolve(workload.spec, task=evolve(workload.spec.task, runtime=runtime)))
+        spec = evolve(workload.spec, task=evolve(workload.spec.task, runtime=runtime))
+        return evolve(workload, spec=spec, volume_dirs=tuple(paths.values()))
 
     async def _mounted(self, use: Use, workload: Workload) -> str:
         task = await self._attached(use, workload.task_id)

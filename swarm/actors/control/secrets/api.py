@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from swarm.actors.control.authorization import authorize_changes
 from swarm.actors.control.requests import OperatorsActor, Read
 from swarm.actors.control.secrets import secret_requests
 from swarm.model.changes import Group
@@ -36,8 +37,11 @@ class FilesApi(OperatorsActor):
             group = group_for(view)
             return group, lambda after: secret_requests.file_written(after, request, group)
 
+        def preview(view: StoreView) -> api.FileWritten:
+            return secret_requests.planned(view, request, authorize_changes(view, group_for(view), self._author(turn)))
+
         if request.plan_only:
-            self._read(turn, False, lambda view: secret_requests.planned(view, request, group_for(view)))
+            self._read(turn, False, preview)
         else:
             self._write(turn, decide)
 

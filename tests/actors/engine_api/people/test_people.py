@@ -62,7 +62,7 @@ def test_a_deployer_changes_their_own_stack_and_the_history_names_them() -> None
                 assert status == 403 and "anna may not change" in text and "what belongs to anna: shop" in text
                 bind = {"Type": "bind", "Source": "/", "Target": "/host"}
                 status, text = await docker.refusal("POST", "/services/create", service("shop_x", Mounts=[bind]))
-                assert status == 403 and "power over the whole node" in text
+                assert status == 403 and "needs host privileges (binds)" in text
                 shown = await docker.get(f"/services/{made['ID']}")
                 spec, version = shown["Spec"] | {"Labels": {"a": "b"}}, str(shown["Version"]["Index"])
                 await docker.post(f"/services/{made['ID']}/update", spec, version=version)

@@ -1,0 +1,1 @@
+"""Decides what a deployer may change: new revisions and rollbacks. Pure."""

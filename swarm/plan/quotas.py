@@ -1,0 +1,97 @@
+"""Measures the services of a deployer's stacks against the deployer's quota. Pure.
+
+A service counts with the most tasks that it can run without another change, and each task with the larger of its limit
+and its reservation. Only a change that increases the usage is refused, so a user above their quota can still scale down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from attrs import astuple
+
+from swarm.model.objects import Service
+from swarm.model.people import CPU, Person, QuotaUsage, owns
+from swarm.model.specs import Overlap, Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.plan.runs.history import AT_ONCE_MAX
+from swarm.plan.services.revise import as_scaled_since
+from swarm.plan.wording import cores, size
+
+
+def measure_user(view: StoreView, person: Person) -> QuotaUsage:
+    """Return the usage of all services in the user's stacks."""
+    return _combine(sum, [_measure_service(view, one) for one in view.services() if owns(person, one.spec.name)])
+
+
+def _measure_service(view: StoreView, service: Service) -> QuotaUsage:
+    """An update can stall or roll back, so the old tasks and the previous revision count until it has ended."""
+    specs = [view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_up]
+    found = [_measure_spec(view, service.spec), _combine(sum, map(_measure_task, filter(None, specs)))]
+    if service.previous is not None and service.may_start(service.previous):
+        previous = view.revision(service.id, service.previous)
+        found += [] if previous is None else [_measure_spec(view, as_scaled_since(view, service, previous))]
+    return _combine(max, found)
+
+
+def _measure_spec(view: StoreView, spec: ServiceSpec | None) -> QuotaUsage:
+    if spec is None:
+        return QuotaUsage()
+    count = _count_tasks(view, spec)
+    return QuotaUsage(*(count * amount for amount in astuple(_measure_task(spec))))
+
+
+def _combine(function: Callable[[Iterable[int]], int], usages: Iterable[QuotaUsage]) -> QuotaUsage:
+    """Apply `sum` or `max` to each resource."""
+    return QuotaUsage(*map(function, zip(*map(astuple, usages), strict=True)))
+
+
+def _measure_task(spec: ServiceSpec) -> QuotaUsage:
+    limits, reserved = spec.task.resources.limits, spec.task.resources.reservations
+    return QuotaUsage(max(limits.nano_cpus, reserved.nano_cpus), max(limits.memory_bytes, reserved.memory_bytes), 1)
+
+
+def _count_tasks(view: StoreView, spec: ServiceSpec) -> int:
+    if isinstance(spec.mode, Replicated):
+        return max(spec.mode.replicas, 0 if spec.autoscale is None else spec.autoscale.replicas_max)
+    if isinstance(spec.mode, ReplicatedJob):
+        each_run = min(spec.mode.max_concurrent, spec.mode.total_completions) or spec.mode.total_completions
+    else:
+        each_run = len(view.nodes())
+    may_overlap = spec.schedule is not None and spec.schedule.overlap is Overlap.ALLOW
+    return each_run * (AT_ONCE_MAX if may_overlap else 1)
+
+
+def find_unstated_resources(
+    view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None
+) -> list[str]:
+    """Return the resources under quota of which a change would let more tasks use an unlimited amount."""
+
+    def count_unlimited(one: ServiceSpec | None, resource: str) -> int:
+        if one is None:
+            return 0
+        each = _measure_task(one)
+        return 0 if (each.nano_cpus if resource == CPU else each.memory_bytes) else _count_tasks(view, one)
+
+    return [name for name in person.capped_resources if count_unlimited(spec, name) > count_unlimited(former, name)]
+
+
+def describe_excess(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> Iterator[str]:
+    """Describe each part of the user's quota that replacing `former` with `spec` would exceed."""
+    if person.quota is None:
+        return
+    wanted, before = _measure_spec(view, spec), _measure_spec(view, former)
+    if _combine(max, (wanted, before)) == before:
+        return
+    others = (one for one in view.services() if owns(person, one.spec.name) and one.spec.name != spec.name)
+    total = _combine(sum, [wanted, *(_measure_service(view, one) for one in others)])
+    if (most := person.quota.nano_cpus) is not None and wanted.nano_cpus > before.nano_cpus and total.nano_cpus > most:
+        yield f"{cores(total.nano_cpus)} CPU, and the quota is {cores(most)}"
+    if (
+        (most := person.quota.memory_bytes) is not None
+        and wanted.memory_bytes > before.memory_bytes
+        and total.memory_bytes > most
+    ):
+        yield f"{size(total.memory_bytes)} of memory, and the quota is {size(most)}"
+    if (most := person.quota.tasks) is not None and wanted.tasks > before.tasks and total.tasks > most:
+        yield f"{total.tasks} tasks, and the quota is {most}"
