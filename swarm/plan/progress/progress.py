@@ -8,7 +8,7 @@ change it. Tasks on unreachable nodes are never waited for.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Generator
 from itertools import chain
 from typing import TypeAlias
 
@@ -33,6 +33,8 @@ SLICE = 500
 """Slots or tasks examined in one slice: 1 to 4 ms."""
 LISTED = 5_000
 """Slots listed in one slice: 2 to 4 ms."""
+SERVICES_PER_SLICE = 50
+"""Dependencies examined in one slice."""
 BLOCKED_MAX = 5
 """Most distinct reasons that are reported; more would not fit on a screen."""
 _MODES = {
@@ -55,15 +57,34 @@ class _NoIds(Ids):
         raise AssertionError("looking at progress makes no objects")
 
 
-def progress_in_slices(
-    view: StoreView, service_id: ServiceId, now: Instant, known: Known | None = None
-) -> Slices[ServiceProgress]:
+def progress_in_slices(view: StoreView, service_id: ServiceId, now: Instant) -> Slices[ServiceProgress]:
     """The service's progress, a few milliseconds at a time. A removed service is reported until its last record is deleted.
 
-    `known` is what this report has found about other services.
     If the service changes while its tasks are listed, it counts as neither converged nor failed yet.
     """
-    known = {} if known is None else known
+    # A waiting service needs the progress of its dependencies. Users choose the depth of that chain, so it has its own stack.
+    known: Known = {}
+    stack = [_examine(view, service_id, now, known)]
+    while True:
+        try:
+            dependency = next(stack[-1])
+        except StopIteration as end:
+            facts: ServiceProgress = end.value
+            stack.pop()
+            if not stack:
+                return facts
+            known[facts.service_id] = not (facts.converged or facts.failed or facts.hopeless)
+            continue
+        if dependency is not None:
+            stack.append(_examine(view, dependency, now, known))
+        if dependency is None or len(known) % SERVICES_PER_SLICE == 0:
+            yield
+
+
+def _examine(
+    view: StoreView, service_id: ServiceId, now: Instant, known: Known
+) -> Generator[ServiceId | None, None, ServiceProgress]:
+    """Return one service's progress. Yield None to end a slice, or a service that the caller must add to `known`."""
     known[service_id] = False
     service, changes = view.service(service_id), view.changes_of_service(service_id)
     if service is None:
@@ -77,7 +98,7 @@ def progress_in_slices(
     count = Count()
     for examined, _ in enumerate(chain(count_slots(ctx, tasks, count), note_waits(ctx, count)), 1):
         if examined % SLICE == 0:
-            yield
+            yield None
     if count.prospects.waiting and (yield from _may_come(view, service.spec, now, known)):
         count.prospects.coming += 1
     verdict = _verdict(service, count) if is_steady else ""
@@ -104,15 +125,14 @@ def progress_in_slices(
     )
 
 
-def _may_come(view: StoreView, spec: ServiceSpec, now: Instant, known: Known) -> Slices[bool]:
+def _may_come(view: StoreView, spec: ServiceSpec, now: Instant, known: Known) -> Generator[ServiceId, None, bool]:
     """Whether all that the service comes after is there or makes progress. A service that is as it is wanted makes none."""
     for needed in Conditions(view, now).unmet(spec):
         other = view.service_named(needed.service)
         if other is None:
             return False
         if other.id not in known:
-            facts = yield from progress_in_slices(view, other.id, now, known)
-            known[other.id] = not (facts.converged or facts.failed or facts.hopeless)
+            yield other.id
         if not known[other.id]:
             return False
     return True

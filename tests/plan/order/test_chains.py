@@ -15,7 +15,7 @@ from swarm.plan.order.planner import OrderPlanner
 from swarm.plan.order.waits import REASONS_MAX, Conditions
 from tests.examples import examples
 from tests.plan.order.test_order import COMPLETED, STARTED, after, waits
-from tests.plan.world import World, nothing_to_do, spec
+from tests.plan.world import World, nothing_to_do, service_progress, spec
 
 
 def run_chain(length: int, condition: StartCondition) -> World:
@@ -77,6 +77,14 @@ def test_start_order_of_a_chain_deeper_than_the_stack() -> None:
     length = 5 * sys.getrecursionlimit()
     needs = {f"s{number}": [f"s{number - 1}"] for number in reversed(range(length))}
     assert in_start_order(needs) == [[f"s{number}"] for number in range(length)]
+
+
+def test_progress_of_a_chain_deeper_than_the_stack() -> None:
+    world, length = World("a"), sys.getrecursionlimit()
+    for number in range(1, length + 1):
+        world.create(after(f"s{number}", f"s{number - 1}"))
+    world.run()
+    assert "makes no progress" in service_progress(world.store, world.service(f"s{length}").id, world.now).hopeless
 
 
 def test_task_lists_a_limited_number_of_reasons() -> None:
