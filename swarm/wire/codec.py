@@ -7,6 +7,7 @@ raises INVALID, never any other exception. The answer of a request that returns 
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sized
 from types import NoneType
 from typing import Any
 
@@ -28,6 +29,12 @@ from swarm.wire.registry import declared as all_declared
 
 NODE_LISTS_MAX = 65_536
 """Most lists and maps in a worker's body. A report of a thousand tasks with five ports each has 8,000."""
+REQUEST_WEIGHT_MAX = 130_000
+"""Entries of all lists and maps in a request, plus `CONTAINER_WEIGHT` for each list or map: some 50 ms of decoding.
+
+The largest service that `model/rules/limits.py` admits weighs less.
+"""
+CONTAINER_WEIGHT = 2
 _pack = Packing()
 
 
@@ -71,7 +78,9 @@ def encode_message(declared: WireMessage, message: Any) -> bytes:
 def decode_message(declared: WireMessage, body: bytes) -> Any:
     """The message in an Open frame. Raises INVALID when the bytes do not fit its type."""
     if declared.is_request:
-        entries = {"max_map_len": REQUEST_ENTRIES_MAX, "max_array_len": REQUEST_ENTRIES_MAX}
+        entries: dict[str, Any] = {"max_map_len": REQUEST_ENTRIES_MAX, "max_array_len": REQUEST_ENTRIES_MAX}
+        if len(body) * (1 + CONTAINER_WEIGHT) > REQUEST_WEIGHT_MAX:
+            entries["list_hook"] = entries["object_hook"] = _make_weigher()
         return _decode(declared, declared.cls, _limited_request(body), "message", of_node=False, **entries)
     return _decode(declared, declared.cls, body, "message", of_node=declared.from_nodes)
 
@@ -90,6 +99,20 @@ def decode_reply(declared: WireMessage, body: bytes) -> Any:
     if declared.reply in (None, NoneType):
         return None
     return _decode(declared, declared.reply, body, "answer", of_node=declared.by_nodes)
+
+
+def _make_weigher() -> Callable[[Sized], Sized]:
+    """Return a msgpack hook that raises `ValueError` once a request exceeds `REQUEST_WEIGHT_MAX`."""
+    weight = 0
+
+    def weigh(container: Sized) -> Sized:
+        nonlocal weight
+        weight += CONTAINER_WEIGHT + len(container)
+        if weight > REQUEST_WEIGHT_MAX:
+            raise ValueError("its lists and maps have too many entries in total")
+        return container
+
+    return weigh
 
 
 def _limited_request(body: bytes) -> bytes:
@@ -114,7 +137,7 @@ def _limited(declared: WireMessage, body: bytes, what: str, *, of_node: bool) ->
     return body
 
 
-def _decode(declared: WireMessage, wanted: Any, body: bytes, what: str, *, of_node: bool, **options: int) -> Any:
+def _decode(declared: WireMessage, wanted: Any, body: bytes, what: str, *, of_node: bool, **options: Any) -> Any:
     try:
         value = unpack(body, NODE_LISTS_MAX if of_node else len(body), strict_map_key=False, **options)
         return decoder(wanted)(value)

@@ -184,6 +184,13 @@ def test_so_is_one_with_an_endless_list(entries: Callable[[range], object]) -> N
         decode_message(declaration(CreateService(PROCESS)), body)
 
 
+@pytest.mark.parametrize("entry", ["", []])
+def test_request_with_many_long_lists_is_refused_while_it_is_unpacked(entry: object) -> None:
+    body = msgpack.packb([["web", [[entry] * REQUEST_ENTRIES_MAX] * 40]])
+    with pytest.raises(SwarmError, match="too many entries in total"):
+        decode_message(declaration(CreateService(PROCESS)), body)
+
+
 def test_yesterdays_bytes_read_and_so_do_tomorrows() -> None:
     """Bytes as version 0.1.0 sent them. A field may only be added at the end, with a default."""
     yesterday = {
