@@ -27,6 +27,7 @@ from swarm.docker_api.fields.kinds import (
     unsigned,
 )
 from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section, nested
+from swarm.docker_api.sizes import check_service_size
 from swarm.model.specs import (
     ContainerSpec,
     GenericResource,
@@ -285,5 +286,6 @@ def show_service(spec: ServiceSpec, names: NameTranslator) -> dict[str, Any]:
 
 def read_service(body: object, present: ServiceSpec, names: NameTranslator) -> ServiceSpec:
     """The spec that a client sent, merged into the present one, or into `BLANK` for a new service."""
+    check_service_size(body)
     found: ServiceSpec = SERVICE.read(Came(body), present, names)
     return as_stored(found, present)

@@ -13,6 +13,7 @@ import trio
 from attrs import evolve
 
 from swarm.actors.unshown import shown
+from swarm.docker_api.sizes import SEPARATORS_MAX, has_too_many_values
 from swarm.http.values import BODY_BYTES_MAX, JSON_TYPE, Answer, Handler, HttpRequest, Refusal, Response
 from swarm.model.ids import Instant, Version
 from swarm.model.quote import brief
@@ -118,6 +119,10 @@ def with_body(handler: Callable[[HttpRequest, Any], Awaitable[Answer]]) -> Handl
         kind = request.header("Content-Type")
         if body and kind.partition(";")[0].strip() != JSON_TYPE:
             return Refusal(400, f"unsupported Content-Type header ({brief(kind)}): must be '{JSON_TYPE}'")
+        if has_too_many_values(body):
+            return Refusal(
+                400, f"the request's body is too large: it has more than {SEPARATORS_MAX} commas and brackets"
+            )
         try:
             value = json.loads(body) if body else {}
         except (ValueError, RecursionError) as error:
