@@ -167,7 +167,7 @@ def _check_changed_service(view: StoreView, person: Person, message: control.Upd
 def _check_spec(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> None:
     """Refuse before the spec is validated, or the error would reveal whether another stack's secret exists."""
     require_own(person, spec.name)
-    if not any(length_problems(spec)):  # validation refuses an oversized spec before it looks at anything else
+    if not any(length_problems(spec, former)):  # validation refuses an oversized spec before it looks at anything else
         refuse_requirements(person, find_new_requirements(view, person, spec, former), service=spec.name)
 
 
