@@ -178,8 +178,9 @@ async def _check_volume(
     privilege = classify_volume(found.get("Driver") or "", found.get("Options") or {})
     if privilege is None or (is_foreign and privilege is Privilege.STORAGE):  # an admin chose the foreign volume
         return
-    # A grant covers the options that the mount declares, which `make_volumes` has compared with the volume's.
-    if not (declared and declared["Options"] and privilege in confinement.granted):
+    # A grant covers only what the mount declares. `make_volumes` has compared its options with the volume's.
+    is_declared = declared is not None and (declared["Name"] != "local" or declared["Options"])
+    if not (is_declared and privilege in confinement.granted):
         raise _build_refusal(f"{what} already exists on this node with a driver or options, and", privilege)
 
 

@@ -21,7 +21,7 @@ class Privilege(StrEnum):
     """Tasks that are not containers."""
     GPUS = "gpus"
     STORAGE = "storage"
-    """Storage outside the cluster that trusts the node, such as an NFS export, or a secret driver's vault."""
+    """Storage outside the cluster that trusts the node, such as NFS, a volume plugin or a secret driver."""
     LOG_DRIVERS = "log-drivers"
     """Log drivers that make the engine connect to a socket or a server."""
     PORTS = "ports"

@@ -25,8 +25,12 @@ _LOOPBACK = re.compile(r"localhost.*|127\..*|0\..*|[0:]*1?|[0:]*ffff:.*", re.IGN
 
 def classify_volume(driver: str, options: Mapping[str, str]) -> Privilege | None:
     """Return the privilege that a volume with this driver and these options needs, or None."""
-    if driver not in ("", "local") or not options.keys() <= _LOCAL_KEYS:
-        return Privilege.BINDS  # a plugin can mount anything
+    if driver not in ("", "local"):
+        # A plugin's options are opaque. One that may be a path of the node, as with local-persist, counts as a bind.
+        has_path = any(value.startswith("/") or "{{" in value for value in options.values())
+        return Privilege.BINDS if has_path else Privilege.STORAGE
+    if not options.keys() <= _LOCAL_KEYS:
+        return Privilege.BINDS
     if options.keys() <= {"size"}:
         return None
     kind, device, text = options.get("type", ""), options.get("device", ""), options.get("o", "")

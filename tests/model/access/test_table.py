@@ -150,7 +150,6 @@ NEEDS = {
         volume({"type": "overlay", "device": "overlay", "o": "lowerdir=/etc:/root"}),
         volume({"type": "proc", "device": "proc"}),
         volume({"mountpoint": "/srv"}, "local-persist"),
-        volume({}, "any-plugin"),
         volume(NFS, o="rw,rbind", device="/"),
         volume(TMPFS, o='{{"bind"}}', device="/srv"),
         volume(TMPFS, o='{{"bind"}}'),
@@ -162,6 +161,8 @@ NEEDS = {
     ],
     Privilege.STORAGE: [
         volume(NFS),
+        volume({}, "any-plugin"),
+        volume({"size": "10"}, "rexray/ebs"),
         volume({"type": "cifs", "device": "//nas/blog", "o": "guest"}),
         volume(CIFS, o="sec=krb5"),
         volume(CIFS, o="password=x,,,sec=krb5"),
