@@ -1,0 +1,94 @@
+"""`python -m tests.compose.deployable DIRECTORY...`: how many ordinary Compose files a deployer may deploy.
+
+A file is ordinary if it uses no binds, devices, privileges or host namespaces. That is decided here, without the
+allow-list. Each file is read as the stack `shop`, and its requests pass the gate of a cluster in which an admin has
+created the file's external networks as attachable ones.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from swarm.actors.control.permissions import permit
+from swarm.commands.compose.source.files import ComposeFile
+from swarm.commands.compose.source.text import ComposeError
+from swarm.commands.compose.stack import Stack, read_stack
+from swarm.model.changes import Create
+from swarm.model.objects import Network
+from swarm.model.people import Access, Person
+from swarm.model.specs import ContainerSpec
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.wire.messages.networks import CreateNetwork
+from swarm.wire.messages.secrets import CreateFile
+from tests.actors.control.world import World
+
+DEPLOYER = Person("anna", Access.DEPLOYER, ("shop",))
+DEFAULT_CAPABILITIES = {
+    "AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
+    "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
+}  # fmt: skip
+
+
+def is_ordinary(container: ContainerSpec) -> bool:
+    isolation = container.isolation
+    modes = (container.network, container.pid, isolation.ipc, isolation.uts, isolation.userns, isolation.cgroupns)
+    return not (
+        any(mount.type == "bind" or "bind" in mount.driver_options.get("o", "") for mount in container.mounts)
+        or container.devices
+        or isolation.gpus
+        or isolation.privileged
+        or {name.upper().removeprefix("CAP_") for name in container.cap_add} - DEFAULT_CAPABILITIES
+        or any("unconfined" in option or "disable" in option for option in container.security_opt)
+        or "host" in modes
+        or isolation.network_of.startswith("container:")
+    )
+
+
+def read_stacks(directories: list[str]) -> Iterator[tuple[Path, Stack]]:
+    for path in sorted(path for directory in directories for path in Path(directory).rglob("*.y*ml")):
+        source = ComposeFile(path.name, path.read_text(errors="replace"), str(path.parent))
+        try:
+            yield path, read_stack("shop", [source], {}, lambda name: Path(name).read_bytes())
+        except ComposeError:
+            continue  # not a Compose file, or one that an admin could not deploy either
+
+
+def list_refusals(stack: Stack) -> Iterator[str]:
+    world = World()
+    external = {need.name for need in stack.needs if need.kind == "network"}
+    for number, name in enumerate(sorted(external), 1):
+        world.apply((Create(Network(name, number, f"10.{number}.0.0/16", is_attachable=True)),))
+    for request in (
+        *map(CreateNetwork.of, stack.networks),
+        *(CreateFile(one.kind, one.name, one.data, one.labels, one.template, one.driver) for one in stack.files),
+        *map(CreateDriverVolume, stack.volumes),
+        *stack.copies,
+        *map(CreateService, stack.services),
+    ):
+        try:
+            permit(world.store, DEPLOYER, request)
+        except SwarmError as error:
+            yield error.text
+
+
+def main() -> None:
+    read = ordinary = deployable = renamed = 0
+    for path, stack in read_stacks(sys.argv[1:]):
+        read += 1
+        if all(isinstance(one.task.runtime, ContainerSpec) and is_ordinary(one.task.runtime) for one in stack.services):
+            ordinary += 1
+            refusals = [*list_refusals(stack)]
+            deployable += not refusals
+            renamed += not any("host privileges" in text for text in refusals)
+            if refusals:
+                print(f"{path}: {refusals[0]}")
+    print(f"{read} files, {ordinary} ordinary, {deployable} deployable unchanged ({deployable / max(ordinary, 1):.1%})")
+    print(f"{renamed} ({renamed / max(ordinary, 1):.1%}) once their secrets and volumes have names in the stack")
+
+
+if __name__ == "__main__":
+    main()
