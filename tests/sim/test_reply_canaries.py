@@ -16,7 +16,7 @@ from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
 from swarm.ca.credentials import Credentials
 from swarm.executors.programs import Program
 from swarm.model.hidden import get_login
-from swarm.model.ids import Instant
+from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Service
 from swarm.model.people import Access
 from swarm.model.specs import (
@@ -176,7 +176,7 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
             service = get_service(world, "shop_web")
             yield control.UpdateService(service.id, service.version, spec, plan_only)
     yield control.CreateService(ServiceSpec("shop_new", TaskSpec(ContainerSpec("app"))))
-    yield control.RollbackService("shop_web")
+    yield from (control.RollbackService("shop_web"), control.RollbackService("shop_web", RevisionNumber(1)))
     yield from (runs.StartRun("shop_job"), programs.RunProgram("shop_web", Program(("true",)), "session"))
     yield from (networks.CreateNetwork("shop_net"), networks.RemoveNetworks(("shop_net",)))
     yield volumes.SetCopies("shop_data", 1, may_create=True)
