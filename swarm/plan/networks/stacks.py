@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.model.labels import STACK_LABEL
+from swarm.model.people import is_in_stack
 from swarm.model.specs import ServiceSpec
 
 
 def belongs_to_stacks(name: str, stacks: Iterable[str]) -> bool:
-    """Return whether `name` is one of these lower-case stacks, or starts with one and an underscore."""
-    name = name.casefold()
-    return any(name == stack or name.startswith(f"{stack}_") for stack in stacks)
+    """Return whether `name` is one of these stacks, or starts with one and an underscore."""
+    return any(is_in_stack(name, stack) for stack in stacks)
 
 
 def find_stack(spec: ServiceSpec) -> str:
