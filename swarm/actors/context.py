@@ -271,6 +271,16 @@ class NodeContext:
     meters: Meters = field(factory=Meters)
     pollers: Pollers = field(factory=Pollers)
 
+    def __attrs_post_init__(self) -> None:
+        self.router.audit.connect(self.node_id, self.clock.now, self._find_audit_actor)
+
+    def _find_audit_actor(self) -> Ref | None:
+        """Return a way to the leader's actor `audit`. A worker goes through any manager that it is linked to."""
+        if self.router.finds_leaders:
+            return self.router.local("audit")
+        managers = (link for link in reversed(self.links.all) if link.is_open and link.peer.role is PeerRole.MANAGER)
+        return next((link.ref("audit") for link in managers), None)
+
     @property
     def clock(self) -> Clock:
         return self.ports.clock

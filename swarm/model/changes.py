@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from attrs import frozen
 
+from swarm.model.audit import AuditRecord
 from swarm.model.ids import Instant, NodeId, TaskId, Version
 from swarm.model.objects import NEVER, StoreObject, TaskStatus
 from swarm.model.reasons import Reason
@@ -32,6 +33,8 @@ class Kind(StrEnum):
     NETWORK = "network"
     VOLUME = "volume"
     DRIVER_VOLUME = "driver-volume"
+    AUDIT = "audit"
+    """Pages of the audit log. Only `AppendAudit` changes them, and that causes no event."""
 
 
 @frozen(weakref_slot=False)
@@ -107,7 +110,14 @@ class Assign:
     reason: Reason | None = None
 
 
-Change: TypeAlias = Create | Update | Delete | Advance | Assign
+@frozen(weakref_slot=False)
+class AppendAudit:
+    """Add a record to the audit log, which may evict older ones. Never refused, but dropped with a group that is."""
+
+    record: AuditRecord
+
+
+Change: TypeAlias = Create | Update | Delete | Advance | Assign | AppendAudit
 Group: TypeAlias = tuple[Change, ...]
 
 

@@ -13,6 +13,7 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
+from swarm.model.audit import AuditPage
 from swarm.model.cluster import Cluster as Cluster
 from swarm.model.cluster import JoinTokens as JoinTokens
 from swarm.model.cluster import ManagerLock as ManagerLock
@@ -377,4 +378,6 @@ def network_key(name: str) -> str:
     return name.casefold()
 
 
-StoreObject: TypeAlias = Cluster | Node | Service | Revision | Task | ClusterFile | Network | Volume | DriverVolume
+StoreObject: TypeAlias = (
+    Cluster | Node | Service | Revision | Task | ClusterFile | Network | Volume | DriverVolume | AuditPage
+)

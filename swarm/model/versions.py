@@ -8,7 +8,7 @@ run it. Fields that only inform people, such as when a task began to run, may be
 from __future__ import annotations
 
 from swarm.model.addresses.subnets import PART_PREFIX, part_prefix
-from swarm.model.changes import Create, Group, Update
+from swarm.model.changes import AppendAudit, Create, Group, Update
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Volume
 from swarm.model.shares import LOGIN
@@ -207,6 +207,8 @@ def group_version(group: Group) -> int:
     """The lowest version of a manager that can apply the group."""
     found = FIRST_VERSION
     for change in group:
+        if isinstance(change, AppendAudit):
+            found = max(found, ACCESS_CONTROL)
         if isinstance(change, Create | Update):
             if isinstance(change.object, Cluster):
                 found = max(found, _settings_version(change.object.settings))

@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 from attrs import define, evolve, field
 
+from swarm.model.audit import AuditPage
 from swarm.model.changes import Change, Delete, Group, Kind, Update
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.events import Event
@@ -22,7 +23,17 @@ from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revi
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_GENERATIONS, group_version
-from swarm.plan.narration import KINDS, Action, ClusterEvent, Subject, events_of, is_entered, past_events
+from swarm.plan.audit.records import find_record
+from swarm.plan.narration import (
+    KINDS,
+    Action,
+    ClusterEvent,
+    Subject,
+    add_audited_events,
+    events_of,
+    is_entered,
+    past_events,
+)
 
 EVENTS_MAX = 5_000
 """Events of tasks that are kept, and as many of everything else. An event takes about 1 KB."""
@@ -56,7 +67,10 @@ class Journal:
         if any(change.after is None for change in found):
             removals = {change.id: change for group in groups for change in group if type(change) is Delete}
         self._now = max([at for change in found if (at := _time_of(change, removals))], default=self._now)
-        for number, event in enumerate(events_of(view, found, self._now), start=1):
+        # An operator's transaction is alone in its entry, and was applied if anything has changed.
+        record = find_record(groups[0]) if len(groups) == 1 else None
+        events = events_of(view, found, self._now)
+        for number, event in enumerate(events if record is None else add_audited_events(events, record), start=1):
             removal = removals.get(event.id)
             if removal is not None and removal.by:
                 event = evolve(event, by=removal.by)
@@ -149,7 +163,7 @@ def _may_matter(change: Event) -> bool:
 def _time_of(change: Event, removals: dict[str, Delete]) -> Instant:
     """When the change was made, by the clock of its leader; NEVER if it does not say."""
     match change.after:
-        case None:
+        case None | AuditPage():
             removal = removals.get(change.object.id)
             return NEVER if removal is None else removal.at
         case Task(status=status, last_program=last):

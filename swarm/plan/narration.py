@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
+from swarm.model.audit import AuditRecord, AuditResult
 from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, Version, is_id
@@ -26,7 +27,7 @@ from swarm.plan.volumes.events import find_volume_events
 
 MANAGERS = "managers"
 """The author of changes that no operator asked for, such as an automatic rollback."""
-KINDS = frozenset(Kind) - {Kind.REVISION, Kind.DRIVER_VOLUME}
+KINDS = frozenset(Kind) - {Kind.REVISION, Kind.AUDIT}
 """The tables whose changes may have events. Revisions come with their services."""
 
 
@@ -43,7 +44,9 @@ class Subject(StrEnum):
     JOB = "job"
     """A run of a job, or one that was left out."""
     VOLUME = "volume"
-    """A local volume. Its actions are the `VolumeAction`s."""
+    """A volume. Besides an operator's changes, a local one has the `VolumeAction`s."""
+    USER = "user"
+    """Only admins may see these."""
 
 
 class Action(StrEnum):
@@ -63,6 +66,8 @@ class Action(StrEnum):
     """An operator ran a program inside."""
     SKIP = "skip"
     """The run of a job was due, and did not begin."""
+    LOGIN = "login"
+    """A user logged in on a machine."""
 
 
 TASK_ACTIONS = {
@@ -135,6 +140,24 @@ def events_of(view: StoreView, changes: Iterable[Event], now: Instant) -> Iterat
     yield from filter(None, files.values())
     # Managers of an earlier release have no volume events. Putting these last gives all others the same position there.
     yield from volumes
+
+
+def add_audited_events(events: Iterable[ClusterEvent], record: AuditRecord) -> Iterator[ClusterEvent]:
+    """Complete the events of an operator's transaction from its audit record.
+
+    Secrets, configs and networks do not store who changed them, and users and volumes have no other events for this.
+    """
+    for event in events:
+        is_unsigned = not event.by and event.subject not in (Subject.TASK, Subject.JOB)
+        yield evolve(event, by=record.user) if is_unsigned else event
+    subject, _, verb = record.action.partition(".")
+    if subject not in (Subject.USER, Subject.VOLUME) or record.result is not AuditResult.OK:
+        return
+    action = verb if verb in (Action.CREATE, Action.REMOVE, Action.LOGIN) else Action.UPDATE
+    text = record.detail if verb == action else f"{verb} {record.detail}".strip()
+    for kind, _, name in (one.partition("/") for one in record.objects):
+        if kind == subject:
+            yield ClusterEvent(subject, action, name, name, record.at, record.user, text)
 
 
 def _event(

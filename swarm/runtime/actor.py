@@ -15,11 +15,11 @@ import trio
 from attrs import frozen
 
 from swarm.runtime.cell import Call, Cell
-from swarm.runtime.context import InJob, asker
+from swarm.runtime.context import InJob, answering, asker
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Handler, Message, Request, Subscribe, shape_of
-from swarm.runtime.ref import HERE, INFINITY, NO_CHAIN, Ref
+from swarm.runtime.ref import HERE, INFINITY, NO_CHAIN, Caller, Ref
 from swarm.runtime.step import step
 from swarm.runtime.stream import StreamBuffer
 from swarm.runtime.turn import Later, Turn
@@ -268,7 +268,7 @@ class Actor:
         The job is cancelled when the caller gives up.
         """
         later = turn.defer()
-        scope = self.job(_answer, later, function, args, name=name or getattr(function, "__name__", ""))
+        scope = self.job(_answer, later, turn.caller, function, args, name=name or getattr(function, "__name__", ""))
         later.on_cancel(scope.cancel)
 
     def finish(self, reason: str) -> None:
@@ -289,7 +289,10 @@ async def _run_job(
                 raise
 
 
-async def _answer(later: Later[R], function: Callable[..., Awaitable[R]], args: tuple[Any, ...]) -> None:
+async def _answer(
+    later: Later[R], caller: Caller, function: Callable[..., Awaitable[R]], args: tuple[Any, ...]
+) -> None:
+    answering.set((trio.lowlevel.current_task(), caller))
     try:
         value = await function(*args)
     except SwarmError as refusal:

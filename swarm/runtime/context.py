@@ -14,7 +14,8 @@ import trio
 from attrs import frozen
 
 from swarm.runtime.cell import Call, Cell
-from swarm.runtime.ref import INFINITY, NO_CHAIN, Chain
+from swarm.runtime.ref import INFINITY, NO_CHAIN, Caller, Chain
+from swarm.runtime.step import is_in_step
 
 
 @frozen
@@ -34,6 +35,19 @@ class InJob:
 
 
 asker: ContextVar[InTurn | InJob | None] = ContextVar("swarm_asker", default=None)
+answering: ContextVar[tuple[trio.lowlevel.Task, Caller] | None] = ContextVar("swarm_answering", default=None)
+"""The job that `Actor.answer_in_job` started, and the caller that it answers."""
+
+
+def find_answered_caller() -> Caller | None:
+    """Return the caller whose request the running job answers, or None in any other code.
+
+    Tasks that the job starts inherit its context, and turns of other actors may run inside it. Neither acts for the caller.
+    """
+    found = answering.get()
+    if found is None or is_in_step() or found[0] is not trio.lowlevel.current_task():
+        return None
+    return found[1]
 
 
 @frozen

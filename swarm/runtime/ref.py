@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar
 
 from attrs import field, frozen
 
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Message, Request, Subscribe
+
+if TYPE_CHECKING:
+    from swarm.model.audit import AuditedRequest
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -46,6 +49,8 @@ class Caller:
     reach: Callable[[str], Ref] | None = field(default=None, eq=False, repr=False)
     """An actor of the caller's, by name, over the link that the message arrived on. None for forwarded callers, and on this
     node."""
+    audit: AuditedRequest | None = field(default=None, eq=False, repr=False)
+    """Set by the router for a request whose transactions need an audit record."""
 
     @property
     def is_local_actor(self) -> bool:

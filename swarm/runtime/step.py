@@ -59,6 +59,11 @@ def in_this_step(woken: Prompt, *, last: bool = False) -> bool:
     return True
 
 
+def is_in_step() -> bool:
+    """Return whether a step is open. The running code may then be a turn of any actor, whichever task it runs in."""
+    return _step.is_open
+
+
 class step:
     """A context in which woken actors and connections run before it ends. Await nothing inside it."""
 

@@ -44,7 +44,7 @@ class LocalTransport:
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._buffer = bytearray()
-        self._person = _person(stream.socket)
+        self._person = find_login(stream.socket)
 
     @property
     def peer(self) -> Peer:
@@ -87,7 +87,8 @@ class LocalTransport:
         await self._stream.aclose()
 
 
-def _person(connection: trio.socket.SocketType) -> str:
+def find_login(connection: trio.socket.SocketType) -> str:
+    """Return the login of the process at the other end of a Unix socket; empty for root, or if it is unknown."""
     try:
         credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
     except OSError:

@@ -41,7 +41,7 @@ READS: Final = frozenset("""
     control.service.progress control.service.why control.task.get control.task.list doctor.examine drills.report
     examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.origin images.resolve
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
-    token.list volumes.get volumes.list volumes.list_directories agent.check_leave
+    token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
 """.split())  # noqa: SIM905  # fmt: skip
 NOT_COMMANDS: Final[Mapping[str, str]] = {
     "ca.renew_expired": "only daemons send it; it is open to all because their certificate has expired",

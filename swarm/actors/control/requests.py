@@ -18,16 +18,14 @@ from swarm.actors.control.authorization import authorize_changes
 from swarm.actors.control.groups import check_versions, refused, signed
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
-from swarm.ca.identity import PeerRole
 from swarm.model.changes import Group
 from swarm.model.ids import NodeId
-from swarm.model.people import MARK
 from swarm.model.store.view import StoreView
 from swarm.runtime.actor import Actor
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
-from swarm.runtime.ref import Caller, Sink
+from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
-from swarm.wire.local import LOCAL_SOCKET_OF
+from swarm.wire.routing.audit_trail import author_of as author_of
 
 READ_TIMEOUT_S = 20.0
 """Longer than an election, so that a request survives one."""
@@ -208,16 +206,6 @@ class OperatorsActor(Actor):
 
     def _author(self, turn: Turn[R]) -> NodeId:
         return author_of(turn.caller, self._me)
-
-
-def author_of(caller: Caller, me: NodeId) -> NodeId:
-    """Who asked: the node on which the command was run (`me` for a request over this node's own socket), with a person if one
-    is known."""
-    if caller.role == PeerRole.PERSON.value:
-        return NodeId(f"{MARK}{caller.node_id}")
-    node = NodeId(caller.node_id) or me
-    _, _, person = caller.address.partition(LOCAL_SOCKET_OF)
-    return NodeId(f"{person}{MARK}{node}") if person else node
 
 
 @contextmanager

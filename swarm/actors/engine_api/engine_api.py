@@ -21,10 +21,11 @@ import trio
 from attrs import evolve, frozen
 
 from swarm.actors.context import ManagerContext, NodeContext, NodePorts
-from swarm.actors.engine_api.cluster.cluster import ClusterClient
+from swarm.actors.engine_api.audit import record_engine_request
+from swarm.actors.engine_api.cluster.cluster import ClusterClient, operator_login
 from swarm.actors.engine_api.elsewhere import Elsewhere
 from swarm.actors.engine_api.engine import EngineBackend
-from swarm.actors.engine_api.front import Front
+from swarm.actors.engine_api.front import Front, Recorder
 from swarm.actors.serving import Serving, Socket
 from swarm.ca.identity import PeerRole
 from swarm.http.routes import NOT_FOUND, Route
@@ -33,6 +34,7 @@ from swarm.http.values import Answer, HttpRequest, Refusal
 from swarm.ports.network.net import DialError
 from swarm.ports.storage.paths import CONTAINERS_SOCKET, DOCKER_SOCKET_NAME, NO_SOCKET
 from swarm.ports.storage.state_dir import StateDir
+from swarm.wire.local import find_login
 
 log = logging.getLogger(__name__)
 
@@ -55,6 +57,14 @@ def socket_of_programs(state: StateDir, chosen: str, group: str) -> tuple[Socket
     return (SocketPlace(chosen or str(state.path(DOCKER_SOCKET_NAME)), group),)
 
 
+class _LocalServer(Server):
+    """Notes who is behind each connection, for the audit log and the history of services."""
+
+    async def take(self, stream: trio.abc.HalfCloseableStream) -> None:
+        operator_login.set(find_login(stream.socket) if isinstance(stream, trio.SocketStream) else "")
+        await super().take(stream)
+
+
 class DockerApi:
     """The API of one daemon. `nursery` runs its connections."""
 
@@ -63,7 +73,7 @@ class DockerApi:
         self._nursery = nursery
         self.engine = EngineBackend(ports.dial_engine)
         self._front = Front(self.engine, self._job, ports.clock)
-        self._serving = Serving(Server(self._front.answer), self._job, "Docker's API is not served")
+        self._serving = Serving(_LocalServer(self._front.answer), self._job, "Docker's API is not served")
         self._sockets: dict[SocketPlace, Socket] = {}
         self.cluster: ClusterClient
         """Of the node that is or was served last."""
@@ -78,10 +88,11 @@ class DockerApi:
         unknown: Refusal = NOT_FOUND,
         own: Iterable[Route] = (),
         elsewhere: Callable[[HttpRequest], Awaitable[Answer | None]] | None = None,
+        record: Recorder | None = None,
     ) -> DialError | None:
         """Answer with these routes from now on, at these places; see `Front`. Returns why the first place cannot be used;
         it is tried again every few seconds."""
-        self._front.show(routes, state, unknown, own, elsewhere)
+        self._front.show(routes, state, unknown, own, elsewhere, record)
         wanted = dict.fromkeys(places)
         for place in self._sockets.keys() - wanted.keys():
             await self._serving.close(self._sockets.pop(place))
@@ -149,7 +160,10 @@ async def show_cluster(
 
     api.cluster = ClusterClient(node, find_manager, lambda: api.changed, lambda: api.cluster, continue_alone)
     elsewhere = Elsewhere(api.cluster, api.engine)
-    failure = await api.show(places, cluster_routes(api.cluster), state, own=own, elsewhere=elsewhere.answer)
+    record = partial(record_engine_request, elsewhere, api.cluster)
+    failure = await api.show(
+        places, cluster_routes(api.cluster), state, own=own, elsewhere=elsewhere.answer, record=record
+    )
     if failure is not None and (node.config.docker_socket or node.config.docker_group):
         # Forget the options of this start, so that a mistyped one does not make the next start fail too.
         path = "" if node.config.docker_socket else file.docker_socket

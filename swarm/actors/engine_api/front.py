@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, partial
+from typing import TypeAlias
 from urllib.parse import quote, unquote
 
 import trio
@@ -17,13 +18,16 @@ from swarm.actors.engine_api.refusals import refusal_of
 from swarm.actors.engine_api.versions import wrong_version
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NUMBER
 from swarm.http.routes import NOT_FOUND, Found, Route, Routes
-from swarm.http.values import Answer, HttpRequest, Refusal, Response, Takeover, json_of, refusal_response
+from swarm.http.values import Answer, HttpRequest, ReadBody, Refusal, Response, Takeover, json_of, refusal_response
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import SwarmError
 
 CLUSTER_PATHS = frozenset({"swarm", "nodes", "services", "tasks", "secrets", "configs"})
 """First parts of the paths that are never sent to the engine."""
 OF_ENGINE = Refusal(404, "this network is the engine's")
+
+Recorder: TypeAlias = Callable[[HttpRequest], Awaitable[HttpRequest | Refusal]]
+"""Records a request, and returns it with a body that is still readable."""
 
 
 class Front:
@@ -41,14 +45,16 @@ class Front:
         unknown: Refusal = NOT_FOUND,
         own: Iterable[Route] = (),
         elsewhere: Callable[[HttpRequest], Awaitable[Answer | None]] | None = None,
+        record: Recorder | None = None,
     ) -> None:
         """Answer with these from now on.
 
         `routes` are the cluster's, and made for the first request. `unknown` answers its other paths. `state` is sent in the
         header `Swarm`. `own` are paths that neither the cluster nor an engine has in Docker's API. `elsewhere` answers for
-        containers of other nodes.
+        containers of other nodes. `record` puts requests for an engine into the audit log.
         """
         self._elsewhere = elsewhere
+        self._record = record
         engine = self._engine
         self._greetings = Greetings(state, engine)
         self._cluster = cache(partial(Routes, routes))
@@ -94,11 +100,17 @@ class Front:
         """The answer of whoever the request is for."""
         if request.path.split("/")[1] in CLUSTER_PATHS:
             return await self.ask_cluster(request)
+        if self._record is not None:
+            recorded = await self._record(request)
+            if isinstance(recorded, Refusal):
+                return recorded
+            request = recorded
         if self._elsewhere is not None and (theirs := await self._elsewhere(request)) is not None:
             return theirs
         found = self._shared.find(request)
         if isinstance(found, Refusal):
-            return await self._engine.hand_over(request)
+            body = request.body.data if isinstance(request.body, ReadBody) else None
+            return await self._engine.hand_over(request, body)
         return await _tried(found)
 
     async def ask_cluster(self, request: HttpRequest) -> Answer:

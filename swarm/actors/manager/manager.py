@@ -14,6 +14,7 @@ from attrs import evolve
 
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.control.api import ControlApi
+from swarm.actors.control.audit import AuditApi
 from swarm.actors.control.cluster.roots_api import RootsApi
 from swarm.actors.control.cluster.tokens import TokensApi
 from swarm.actors.control.logs.relay import LogRelay
@@ -71,7 +72,7 @@ ADDRESS_RETRY_S = 0.5
 UNHEARD_S = 10.0
 """Seconds between checks for a leader. Without one, this member asks whether it still is a member."""
 STATUS_S = 5.0
-ON_WIRE = ("raft", "store", "membership", "ca", "control", "files", "roots", "tokens", "people", "log_relay")
+ON_WIRE = ("raft", "store", "membership", "ca", "control", "files", "roots", "tokens", "people", "audit", "log_relay")
 
 
 async def run_manager(parent: Scope, node: NodeContext, life: ManagerLife) -> None:
@@ -288,10 +289,11 @@ async def _start_actors(
     roots = await scope.start("roots", lambda: RootsApi(manager, ask))
     tokens = await scope.start("tokens", lambda: TokensApi(manager))
     people = await scope.start("people", lambda: PeopleApi(manager, ask))
+    audit = await scope.start("audit", lambda: AuditApi(manager))
     node.router.people = Gate(manager.view)
     relay = await scope.start("log_relay", lambda: LogRelay(manager.agent_of))
     for name, ref in zip(
-        ON_WIRE, (raft, store, membership, authority, control, files, roots, tokens, people, relay), strict=True
+        ON_WIRE, (raft, store, membership, authority, control, files, roots, tokens, people, audit, relay), strict=True
     ):
         node.router.register(name, ref)
     node.router.manage(

@@ -5,13 +5,20 @@
 
 from __future__ import annotations
 
-from attrs import frozen
+from attrs import field, frozen
 
+from swarm.model.audit import AuditedRequest
 from swarm.model.changes import Group, GroupResult, Kind
 from swarm.model.events import Event
 from swarm.model.ids import Version
 from swarm.model.store.view import StoreView
+from swarm.runtime.context import find_answered_caller
 from swarm.runtime.message import Message, Request, Subscribe
+
+
+def _find_audited_request() -> AuditedRequest | None:
+    caller = find_answered_caller()
+    return None if caller is None else caller.audit
 
 
 @frozen
@@ -25,6 +32,11 @@ class ProposeChanges(Request[tuple[GroupResult, ...]]):
 
     groups: tuple[Group, ...]
     term: int | None = None
+    audit: AuditedRequest | None = field(factory=_find_audited_request, eq=False, repr=False, kw_only=True)
+    """The request whose record the store appends to each group.
+
+    It defaults to the request that the proposing job answers, so that no handler can commit a change and forget its record.
+    """
 
 
 @frozen

@@ -49,11 +49,15 @@ class Proposal:
     entries: int = 0
     """Number of entries sent."""
     results: list[GroupResult] = field(factory=list)
+    on_applied: Callable[[Results], None] | None = None
+    """Called before the answer, even if the author has given up."""
 
     def applied(self, results: Sequence[GroupResult]) -> None:
         """Take the results of the next applied entry. Entries of one proposal are applied in order."""
         self.results += results
         if len(self.results) == len(self.groups):
+            if self.on_applied is not None:
+                self.on_applied(tuple(self.results))
             self.later.answer(tuple(self.results))
 
     def failed(self, error: SwarmError) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 
 import trio
 
+from swarm.model.audit import AuditPage
 from swarm.model.codec.changes import decode_objects, encode_objects
 from swarm.model.codec.plain import PlainError
 from swarm.model.objects import ClusterFile, StoreObject
@@ -23,6 +24,8 @@ PIECE_OBJECTS = 500
 """Objects in one piece, which takes a millisecond to encode or decode."""
 PIECE_BYTES = 1024 * 1024
 """Bytes of secrets and configs after which a piece ends, whatever their number."""
+PAGE_WEIGHT = 8
+"""The factor on the bytes of audit pages. They are many small values, so a piece should have about 1,000 records."""
 _LENGTH_BYTES = 4
 
 
@@ -47,6 +50,8 @@ def _cut(objects: Sequence[StoreObject]) -> Iterator[Sequence[StoreObject]]:
     for at, it in enumerate(objects):
         if isinstance(it, ClusterFile):
             size_bytes += len(it.data)
+        elif isinstance(it, AuditPage):
+            size_bytes += PAGE_WEIGHT * it.size_bytes
         if at + 1 - start == PIECE_OBJECTS or size_bytes >= PIECE_BYTES:
             yield objects[start : at + 1]
             start, size_bytes = at + 1, 0

@@ -39,7 +39,8 @@ from swarm.actors.store.proposals import (
     TooLarge,
 )
 from swarm.actors.store.snapshots import chunks_of, tables_of
-from swarm.model.changes import Group, Kind
+from swarm.model.audit import AuditedRequest, format_record
+from swarm.model.changes import AppendAudit, Group, Kind
 from swarm.model.codec.changes import decode_groups
 from swarm.model.codec.plain import PlainError
 from swarm.model.events import Event
@@ -48,6 +49,7 @@ from swarm.model.objects import StoreObject
 from swarm.model.specs import RaftSettings
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
+from swarm.plan.audit.records import record_transaction
 from swarm.plan.journal import Journal, stamp_volumes
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
@@ -148,12 +150,31 @@ class StoreActor(Actor):
             raise SwarmError(ErrorCode.UNAVAILABLE, "too many changes are under way; try again in a moment")
         groups = request.groups if self._clock is None else stamp_volumes(request.groups, self._clock.now())
         proposal = Proposal(groups, request.term, turn.defer())
+        if request.audit is not None:
+            self._attach_records(proposal, request.audit)
         self._send_entry(proposal)
         if proposal.sent < len(proposal.groups):
             self._unsent.append(proposal)
             if len(self._unsent) == 1:
                 self.note(_SendMore())
         return ()
+
+    def _attach_records(self, proposal: Proposal, audited: AuditedRequest) -> None:
+        """Append the request's audit record to each group, so that the change and its record commit together or not at all."""
+        now = audited.record.at if self._clock is None else self._clock.now()
+        records = [record_transaction(self._store, group, audited.record, now) for group in proposal.groups]
+        if not self._store.audit.older_managers:
+            proposal.groups = [(*group, AppendAudit(it)) for group, it in zip(proposal.groups, records, strict=True)]
+        audited.is_proposed = True
+
+        def note_results(results: Results) -> None:
+            audited.is_proposed = False
+            for record, refusal in zip(records, results, strict=True):
+                if refusal is None:
+                    audited.is_committed = True
+                    log.info("audit: %s", format_record(record))
+
+        proposal.on_applied = note_results
 
     @on(_SendMore)
     def send_more(self, _message: _SendMore, _turn: Turn[None]) -> None:

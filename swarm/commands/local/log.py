@@ -17,6 +17,8 @@ from swarm.actors.store.proposals import NUMBER_BYTES
 from swarm.actors.store.snapshots import tables_of
 from swarm.commands import output
 from swarm.commands.context import fail, stop, usage
+from swarm.model.audit import format_record
+from swarm.model.changes import AppendAudit
 from swarm.model.codec.changes import decode_groups
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Node, Service, Task, Volume
@@ -85,9 +87,14 @@ def _described(store: Store, entries: Sequence[Entry]) -> Iterator[LoggedEntry]:
             word = "the managers changed" if entry.kind is EntryKind.MEMBERSHIP else f"term {entry.term}: a new leader"
             yield LoggedEntry(entry.index, entry.term, at, (word,))
             continue
-        _, events = store.apply(decode_groups(entry.data[NUMBER_BYTES:]), Version(entry.index))
-        at = max([at, *(_time(event.object) for event in events)])
-        if changes := tuple(describe_entry(store, events, at)):
+        groups = decode_groups(entry.data[NUMBER_BYTES:])
+        results, events = store.apply(groups, Version(entry.index))
+        applied = [
+            change for group, refusal in zip(groups, results, strict=True) if refusal is None for change in group
+        ]
+        records = [change.record for change in applied if isinstance(change, AppendAudit)]
+        at = max([at, *(_time(event.object) for event in events), *(record.at for record in records)])
+        if changes := (*describe_entry(store, events, at), *(f"audit: {format_record(one)}" for one in records)):
             yield LoggedEntry(entry.index, entry.term, at, changes)
 
 

@@ -19,7 +19,8 @@ from typing import Any, cast
 
 import msgpack
 
-from swarm.model.changes import Advance, Assign, Change, Create, Delete, Group, Update
+from swarm.model.audit import AuditPage
+from swarm.model.changes import Advance, AppendAudit, Assign, Change, Create, Delete, Group, Update
 from swarm.model.codec.columns import codec_of
 from swarm.model.codec.plain import PlainError, decoder, encoder
 from swarm.model.driver_volumes import DriverVolume
@@ -35,9 +36,21 @@ ROWS_MAX = 1 << 24
 It keeps a damaged count from exhausting the memory.
 """
 
-_OBJECTS: tuple[type, ...] = (Cluster, Node, Service, Revision, Task, ClusterFile, Network, Volume, DriverVolume)
+_OBJECTS: tuple[type, ...] = (
+    Cluster,
+    Node,
+    Service,
+    Revision,
+    Task,
+    ClusterFile,
+    Network,
+    Volume,
+    DriverVolume,
+    AuditPage,
+)
 _CREATE, _UPDATE = 10, 20
-_CODES: dict[Any, int] = {Delete: 1, Advance: 2, Assign: 3}
+"""The first codes of creations and updates. They leave room for ten classes, so an eleventh needs a new range."""
+_CODES: dict[Any, int] = {Delete: 1, Advance: 2, Assign: 3, AppendAudit: 4}
 _ROW_TYPES: dict[int, type] = {code: cls for cls, code in _CODES.items()}
 _WRAPPERS: dict[int, Callable[[Any], Change]] = {}
 for _number, _class in enumerate(_OBJECTS, start=1):

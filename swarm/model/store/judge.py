@@ -12,8 +12,10 @@ from typing import TypeAlias, TypeVar, cast
 from attrs import evolve
 
 from swarm.model.addresses.subnets import overlap
+from swarm.model.audit import AuditPage, AuditRecord
 from swarm.model.changes import (
     Advance,
+    AppendAudit,
     Assign,
     Change,
     Create,
@@ -66,6 +68,7 @@ _KINDS: dict[type, Kind] = {
     Network: Kind.NETWORK,
     Volume: Kind.VOLUME,
     DriverVolume: Kind.DRIVER_VOLUME,
+    AuditPage: Kind.AUDIT,
 }
 
 _IMMUTABLE = {Kind.REVISION: "the next one", Kind.FILE: "the next version", Kind.NETWORK: "another one"}
@@ -88,12 +91,13 @@ class Refused(Exception):
 class Judge:
     """Resolves the changes of one group without writing. Once all have passed, `transitions` is what to store."""
 
-    __slots__ = ("_index", "_names", "_overlay", "_ports", "_revision_users", "_tables", "transitions")
+    __slots__ = ("_index", "_names", "_overlay", "_ports", "_revision_users", "_tables", "records", "transitions")
 
     def __init__(self, tables: Tables, index: Version) -> None:
         self._tables = tables
         self._index = index
         self.transitions: list[Transition] = []
+        self.records: list[AuditRecord] = []
         self._overlay: dict[tuple[Kind, str], StoreObject | None] = {}
         self._names: dict[str, ServiceId | None] = {}
         self._ports: dict[HostPort, ServiceId | None] = {}
@@ -117,6 +121,8 @@ class Judge:
                     self._put(Kind.TASK, task, after)
             case Assign():
                 self._assign(change)
+            case AppendAudit():
+                self.records.append(change.record)
 
     def _find(self, kind: Kind, id: str) -> StoreObject | None:
         key = (kind, id)
@@ -147,6 +153,8 @@ class Judge:
                 self._check_subnet(object)
             case ClusterFile():
                 self._check_all_users_seen(object)
+            case AuditPage():
+                raise _refused(RefusalCode.IMMUTABLE, kind, object.id, "the audit log is append-only")
         self._put(kind, None, self._stamped(object))
 
     def _update(self, object: StoreObject) -> None:

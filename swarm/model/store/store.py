@@ -125,6 +125,8 @@ class Store(Tables):
         for kind, before, after in judge.transitions:
             self._put(kind, before, after)
             events.append(_new_event(kind, before, after))
+        for record in judge.records:
+            self.audit.append(record, index)  # without an event: no planner or watcher has to wake up for it
         return None
 
     def _put(self, kind: Kind, before: StoreObject | None, after: StoreObject | None) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve
 
+from swarm.model.audit import AuditPage
 from swarm.model.changes import Kind
 from swarm.model.codec.construct import copier_of
 from swarm.model.driver_volumes import DriverVolume
@@ -20,6 +21,7 @@ from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, S
 from swarm.model.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import COMPLETE, PENDING, RUNNING
+from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.idset import PrefixIndex, each, with_id, without_id
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published import PublishedTable
@@ -37,13 +39,14 @@ class Tables:
 
     __slots__ = (
         "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_pending", "_service_ids",
-        "_services", "_task_ids", "_tasks", "_version", "files", "networks", "published", "shared",
-        "volumes",
+        "_services", "_task_ids", "_tasks", "_version", "audit", "files", "networks", "published",
+        "shared", "volumes",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self._version = Version(0)
         self.shared = SharedSpecs()
+        self.audit = AuditTable()
         self.files = FileTable()
         self.networks = NetworkTable()
         self.published = PublishedTable()
@@ -186,6 +189,8 @@ class Tables:
             return self.volumes.named(id)
         if kind is Kind.DRIVER_VOLUME:
             return self.volumes.of_drivers.named(id)
+        if kind is Kind.AUDIT:
+            return None  # no change can address a page
         service_id, _, number = id.rpartition(".")
         return self.revision(ServiceId(service_id), RevisionNumber(int(number))) if number.isdigit() else None
 
@@ -198,6 +203,7 @@ class Tables:
 
     def _put_node(self, before: Node | None, after: Node | None) -> None:
         self._count_hostname(before, after)
+        self.audit.put_node(before, after)
         if after is not None:
             self._nodes[after.id] = after
             if before is None:
@@ -346,6 +352,7 @@ class Tables:
         rows += self._services.values()
         rows += [use.revision for lineage in self._lineages.values() for use in lineage.revisions]
         rows += self._tasks.values()
+        rows += self.audit.list_pages()
         return rows
 
     def load(self, objects: Iterable[StoreObject]) -> None:
@@ -378,6 +385,8 @@ class Tables:
                     self.volumes.put(None, it)
                 case DriverVolume():
                     self.volumes.of_drivers.put(None, it)
+                case AuditPage():
+                    self.audit.load(it)
 
 
 def _counts(task: Task) -> tuple[bool, bool]:

@@ -15,6 +15,7 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Ver
 from swarm.model.objects import Cluster, Node, Revision, Service, StoreObject, Task
 from swarm.model.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
+from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published import PublishedTable
 from swarm.model.store.secret_table import FileTable
@@ -32,6 +33,11 @@ class StoreView(Protocol):
     @property
     def cluster(self) -> Cluster | None:
         """The single cluster object; None until the first leader has created it."""
+        ...
+
+    @property
+    def audit(self) -> AuditTable:
+        """The audit log."""
         ...
 
     @property

@@ -20,7 +20,8 @@ from swarm.actors.raft.waiting import never_committed
 from swarm.actors.store.proposals import NUMBER_BYTES
 from swarm.actors.store.snapshots import tables_of
 from swarm.actors.store.store import _Failed
-from swarm.model.changes import Group, Kind
+from swarm.model.audit import AuditPage
+from swarm.model.changes import AppendAudit, Group, Kind
 from swarm.model.codec.changes import decode_groups
 from swarm.model.events import Event
 from swarm.model.ids import TaskId, Version
@@ -32,6 +33,7 @@ from swarm.plan.nodes.liveness import GRACE_PERIODS, JITTER_SHARE_MAX
 from swarm.raft.messages import RaftSnapshot
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
+from swarm.testing.checks.audit import check_audit_records
 from swarm.testing.checks.declared import Excuse
 from swarm.testing.checks.files import FileRules
 from swarm.testing.checks.networks import wrong_places
@@ -77,6 +79,8 @@ class Checkers:
     files: FileRules = field(factory=FileRules)
     excuses: list[Excuse] = field(factory=list, kw_only=True)
     """Reasons for which a task may still wait in a converged cluster, such as a start order."""
+    _requested: set[str] = field(factory=set, init=False)
+    """The names of objects that messages have mentioned."""
     _entries: dict[int, bytes] = field(factory=dict)
     """Index to the digest of the entry that was first applied there."""
     _touched: dict[int, list[StoreObject | tuple[Kind, str]]] = field(factory=dict)
@@ -125,6 +129,8 @@ class Checkers:
         objection = self.senders.objection(message, caller, "" if cluster is None else cluster.id)
         if objection:
             self.fail(f"{host} {actor}: {objection}")
+        if isinstance(name := getattr(message, "name", None), str):
+            self._requested.add(name)
         for listener in self.on_message:
             listener(message)
 
@@ -190,6 +196,10 @@ class Checkers:
         self._numbers.add(data[:NUMBER_BYTES])
         self._check_void(data[:NUMBER_BYTES])
         groups: list[Group] = decode_groups(data[NUMBER_BYTES:])
+        has_records = any(type(change) is AppendAudit for group in groups for change in group)
+        pages = {page.id: page for page in self.store.audit.list_pages()} if has_records else {}
+        for objection in check_audit_records(self.store, groups, self._requested):
+            self.fail(objection)
         results, events = self.store.apply(groups, Version(index))
         for result in results:
             if result is not None:
@@ -212,6 +222,9 @@ class Checkers:
                 self._once_paused.update(task.id for task in self.store.tasks_of_node(one.id) if not task.slot)
             for listener in self.on_event:
                 listener(event)
+        if has_records:  # pages change without events
+            touched |= {(Kind.AUDIT, id): (Kind.AUDIT, id) for id in pages}
+            touched |= {(Kind.AUDIT, page.id): page for page in self.store.audit.list_pages()}
         self._touched[index] = list(touched.values())
 
     def _check_awaited(self, before: Node, after: Any, term: int) -> None:
@@ -328,6 +341,8 @@ class Checkers:
         }
         now = _by_key(self.store.dump())
         for key, one in then.items():
+            if isinstance(one, AuditPage) and isinstance(page := now.get(key), AuditPage):
+                now[key] = evolve(one, records=page.records[: len(one.records)])  # the restore may add records
             if isinstance(one, Cluster) or (isinstance(one, Task) and one.node_id in managers):
                 continue
             wanted = None if one.id in managers else one
@@ -384,5 +399,6 @@ _FINDERS: Mapping[Kind, Callable[[Any, str], Any]] = {
     Kind.NETWORK: lambda view, id: view.networks.named(id),
     Kind.VOLUME: lambda view, id: view.volumes.named(id),
     Kind.DRIVER_VOLUME: lambda view, id: view.volumes.of_drivers.named(id),
+    Kind.AUDIT: lambda view, id: next((page for page in view.audit.list_pages() if page.id == id), None),
 }
 """They take a `StoreView`, given as Any since ids have types of their own."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.wire.messages import (
+    audit,
     ca,
     control,
     dispatcher,
@@ -33,6 +34,7 @@ from swarm.wire.messages import (
 )
 
 __all__ = [
+    "audit",
     "ca",
     "control",
     "dispatcher",

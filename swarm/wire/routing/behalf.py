@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from attrs import frozen
 
-from swarm.ca.identity import Peer
+from swarm.ca.identity import Peer, PeerRole
+from swarm.runtime.errors import SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Request, Subscribe
 from swarm.runtime.ref import Caller, Inlet
@@ -20,6 +21,7 @@ from swarm.wire.codec import declaration
 from swarm.wire.mux.frames import caller_of
 from swarm.wire.registry import At
 from swarm.wire.remote import RemoteRef
+from swarm.wire.routing.delivery import as_it_is
 
 if TYPE_CHECKING:
     from swarm.wire.routing.router import Router
@@ -34,15 +36,20 @@ class OnBehalf:
 
     router: Router
     person: Peer
+    """A user, or with the role LOCAL an operator who uses Docker's API on this node."""
     address: str
-    """host:port of their machine."""
+    """host:port of their machine, or the socket that they use."""
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
         """The answer, as the person may see it."""
         actor, veil = await self._admitted(request)
         if isinstance(actor, LocalRef):
-            answer: R = veil(await actor.ask(request, timeout_s=timeout_s, caller=self._caller))
-            return answer
+            tag = declaration(request).tag
+            answer = await self.router.audit.run(
+                self.caller, tag, request, lambda caller: actor.ask(request, timeout_s=timeout_s, caller=caller)
+            )
+            filtered: R = veil(answer)
+            return filtered
         return await actor.ask(request, timeout_s=timeout_s)
 
     @asynccontextmanager
@@ -50,21 +57,26 @@ class OnBehalf:
         """The items, as the person may see them."""
         actor, veil = await self._admitted(request)
         if isinstance(actor, LocalRef):
-            async with actor.stream(request, caller=self._caller) as inlet:
+            async with actor.stream(request, caller=self.caller) as inlet:
                 yield _Veiled(inlet, veil)
         else:
             async with actor.stream(request) as inlet:
                 yield inlet
 
     @property
-    def _caller(self) -> Caller:
+    def caller(self) -> Caller:
+        """The client as actors and the audit log see it."""
         return Caller(self.person.node_id, self.person.role.value, self.person.cluster_id, self.address)
 
     async def _admitted(self, message: Any) -> tuple[LocalRef | RemoteRef, Callable[[Any], Any]]:
         """Who answers, and what to make of the answer. The leader veils its own."""
         declared, router = declaration(message), self.router
-        authorize(declared, self.person, None, router.me.cluster_id, router.removed)
-        veil = router.people.admit(self.person, message)
+        try:
+            authorize(declared, self.person, None, router.me.cluster_id, router.removed)
+            veil = router.people.admit(self.person, message) if self.person.role is PeerRole.PERSON else as_it_is
+        except SwarmError as refusal:
+            router.audit.end(self.caller, declared.tag, message, refusal)
+            raise
         if declared.at is not At.LEADER or router.leading:
             return router.actor(declared), veil
         link = await router.leader_link(declared)

@@ -20,6 +20,7 @@ from swarm.wire.codec import encode_reply
 from swarm.wire.errors import for_peer
 from swarm.wire.mux.frames import OFFER, STREAM, TELL
 from swarm.wire.registry import WireMessage
+from swarm.wire.routing.audit_trail import AuditTrail
 
 T = TypeVar("T")
 Incident: TypeAlias = Callable[[Exception, str], SwarmError]
@@ -48,10 +49,14 @@ class Arrival:
     """The decoded body, for an actor of this node."""
     veil: Callable[[Any], Any] = as_it_is
     """Takes out of an answer what the sender may not see."""
+    audited_caller: Caller | None = None
+    """The caller as the audit trail has prepared it."""
 
     @property
     def caller(self) -> Caller:
         """The sender as actors see it."""
+        if self.audited_caller is not None:
+            return self.audited_caller
         link = self.incoming.link
         if self.peer is link.peer:
             return link.caller
@@ -78,11 +83,13 @@ class LocalDelivery:
         self,
         nursery: trio.Nursery,
         forward: Callable[[Arrival], None],
+        audit: AuditTrail,
         localize: Callable[[Sequence[str]], Chain],
     ) -> None:
         """`localize` returns the chain of callers as this node sees it."""
         self._nursery = nursery
         self._forward = forward
+        self._audit = audit
         self._localize = localize
         self._lines: dict[tuple[AnyLink, LocalRef], deque[Arrival]] = {}
         """Calls that wait behind a tell which has found its mailbox full."""
@@ -107,7 +114,7 @@ class LocalDelivery:
         chain = self._localize(incoming.open.chain)
         if incoming.open.kind == STREAM:
             window = max(1, incoming.open.window)
-            outflow: Outflow[Any] = Outflow(arrival)
+            outflow: Outflow[Any] = Outflow(arrival, self._audit)
             outflow.forget = actor.deliver_stream(arrival.message, outflow, caller=caller, chain=chain, window=window)
             incoming.on_cancel(outflow.gone)
             return
@@ -118,6 +125,7 @@ class LocalDelivery:
     def _settle(self, arrival: Arrival, call: Call[Any]) -> None:
         """Pass on the actor's answer."""
         incoming, error = arrival.incoming, call.error
+        self._audit.end(call.caller, arrival.declared.tag, arrival.message, error)
         if error is None:
             try:
                 incoming.answer(arrival.encoded(call.value))
@@ -154,10 +162,12 @@ class Outflow(Generic[T]):
     between the actor and the connection's outbox.
     """
 
-    __slots__ = ("_arrival", "_ended", "_incoming", "forget")
+    __slots__ = ("_arrival", "_audit", "_ended", "_has_items", "_incoming", "forget")
 
-    def __init__(self, arrival: Arrival) -> None:
+    def __init__(self, arrival: Arrival, audit: AuditTrail) -> None:
         self._arrival = arrival
+        self._audit = audit
+        self._has_items = False
         self._incoming = arrival.incoming
         self._ended = False
         self.forget: Callable[[], None] = _nothing
@@ -169,6 +179,7 @@ class Outflow(Generic[T]):
         return self._incoming.done
 
     def offer(self, item: T) -> bool:
+        self._has_items = True
         if not self._incoming.connection.mux.credit(self._incoming.number):
             return False
         try:
@@ -179,6 +190,7 @@ class Outflow(Generic[T]):
 
     async def send(self, item: T) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
+        self._has_items = True
         try:
             body = b"" if self._incoming.done else self._arrival.encoded(item)
         except SwarmError as refusal:
@@ -192,6 +204,8 @@ class Outflow(Generic[T]):
         self._incoming.answer()
 
     def fail(self, error: SwarmError) -> None:
+        if not self._has_items and not self._incoming.done:  # a stream that breaks later was not refused
+            self._audit.end(self._arrival.caller, self._arrival.declared.tag, self._arrival.message, error)
         self._end()
         self._incoming.fail(error)
 

@@ -64,7 +64,12 @@ class RoutedRef:
         deadline = trio.current_time() + timeout_s
         if self._is_here(declared):
             actor = self._router.actor(declared)
-            return await actor.ask(request, timeout_s=timeout_s, caller=self._caller(declared))
+            return await self._router.audit.run(
+                self._caller(declared),
+                declared.tag,
+                request,
+                lambda caller: actor.ask(request, timeout_s=timeout_s, caller=caller),
+            )
         with trio.CancelScope(deadline=deadline):
             leader = await self._to_leader(declared)
             return await leader.ask(request, timeout_s=deadline - trio.current_time())

@@ -10,7 +10,7 @@
 
 Both answer the `Incoming`. Callers on this node go the same way through `local`. A refusal crosses the wire as code, text
 and details. A bug crosses as INTERNAL with an incident number, under which the log has the traceback. The router never
-waits; work that waits runs as a task in its nursery.
+waits; work that waits runs as a task in its nursery. The node that answers a request reports it to its `AuditTrail`.
 """
 
 from __future__ import annotations
@@ -30,10 +30,12 @@ from swarm.runtime.context import localize
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.wire.authorize import authorize
-from swarm.wire.calls import Incoming
+from swarm.wire.calls import AnyLink, Incoming
 from swarm.wire.codec import decode_message
-from swarm.wire.mux.frames import CALL_NAMES, FrameError, peer_of
-from swarm.wire.registry import At, WireMessage, by_tag
+from swarm.wire.mux.frames import CALL_NAMES, TELL, FrameError, peer_of
+from swarm.wire.registry import NODES, At, WireMessage, by_tag
+from swarm.wire.routing.audit_rules import AUDITED, INTERNAL, Operation, describe_request
+from swarm.wire.routing.audit_trail import AuditTrail
 from swarm.wire.routing.delivery import Arrival, LocalDelivery
 from swarm.wire.routing.forwarding import LeaderForwarding, about
 from swarm.wire.routing.link import Link
@@ -76,12 +78,16 @@ class Router:
         """Ids of nodes that were removed from the cluster. All their messages are refused."""
         self.people: PeopleGate = NOBODY
         """Asked for each message of somebody outside the cluster."""
+        self.audit = AuditTrail(nursery)
+        self._nursery = nursery
         self._entropy = entropy
         self._actors: dict[str, LocalRef] = {}
         self._leading: Callable[[], bool] | None = None
         self._leader_link: LeaderLink | None = None
         self._leader = LeaderForwarding(nursery, self)
-        self._here = LocalDelivery(nursery, self._leader.forward, lambda chain: localize(chain, self.me.node_id))
+        self._here = LocalDelivery(
+            nursery, self._leader.forward, self.audit, lambda chain: localize(chain, self.me.node_id)
+        )
 
     # --- what is here -----------------------------------------------------------------------------------------------
     def register(self, name: str, ref: LocalRef) -> None:
@@ -194,7 +200,11 @@ class Router:
                 forwarded, address = peer_of(opened.caller)
             except FrameError as error:
                 raise SwarmError(ErrorCode.INVALID, f"{opened.tag}: {error}") from None
-        peer = authorize(declared, incoming.link.peer, forwarded, self.me.cluster_id, self.removed)
+        try:
+            peer = authorize(declared, incoming.link.peer, forwarded, self.me.cluster_id, self.removed)
+        except SwarmError as refusal:
+            self._record_unauthorized(declared, incoming.link, refusal)
+            raise
         if opened.kind not in declared.kinds:
             raise SwarmError(ErrorCode.INVALID, f"{opened.tag} cannot be sent as {CALL_NAMES[opened.kind]}")
         may_move = declared.at is At.LEADER and forwarded is None
@@ -209,10 +219,44 @@ class Router:
     def deliver(self, arrival: Arrival) -> None:
         """Deliver to this node's own actor."""
         actor = self.actor(arrival.declared)
-        arrival.message = decode_message(arrival.declared, arrival.incoming.open.body)
-        if arrival.peer.role is PeerRole.PERSON and PeerRole.ANONYMOUS not in arrival.declared.roles:
-            arrival.veil = self.people.admit(arrival.peer, arrival.message)
-        self._here.deliver(arrival, actor)
+        declared = arrival.declared
+        try:
+            arrival.message = decode_message(declared, arrival.incoming.open.body)
+            if arrival.peer.role is PeerRole.PERSON and PeerRole.ANONYMOUS not in declared.roles:
+                arrival.veil = self.people.admit(arrival.peer, arrival.message)
+        except SwarmError as refusal:
+            self.audit.end(arrival.caller, declared.tag, arrival.message, refusal)
+            raise
+        first = None
+        if declared.tag in AUDITED:
+            arrival.audited_caller = None  # of an earlier delivery, before the leadership moved and came back
+            arrival.audited_caller, first = self.audit.begin(arrival.caller, declared.tag, arrival.message)
+        # A manager passes a drill of itself on to another one, after it has recorded who asked for it.
+        is_relayed = declared.at is At.MANAGER and arrival.peer.role is PeerRole.MANAGER
+        if first is None or is_relayed:
+            self._here.deliver(arrival, actor)
+        else:
+            self._nursery.start_soon(self._record_then_deliver, arrival, first)
+
+    async def _record_then_deliver(self, arrival: Arrival, operation: Operation) -> None:
+        incoming = arrival.incoming
+        try:
+            await self.audit.record_first(arrival.caller, operation)
+            if not incoming.done:
+                self._here.deliver(arrival, self.actor(arrival.declared))
+        except SwarmError as refusal:
+            incoming.fail(refusal)
+        except Exception as bug:  # the border to peers, as in `handle`
+            incoming.fail(self.incident(bug, incoming.open.tag))
+
+    def _record_unauthorized(self, declared: WireMessage, link: AnyLink, refusal: SwarmError) -> None:
+        """Record a message that the peer's certificate does not allow.
+
+        Not so the routine traffic of a daemon that was removed or demoted: it retries until it learns of that.
+        """
+        is_routine = link.peer.role is PeerRole.MANAGER or link.peer.node_id in self.removed or TELL in declared.kinds
+        if not (declared.tag in INTERNAL and link.peer.role in NODES and is_routine):
+            self.audit.record_refusal(link.caller, describe_request(declared.tag, None), refusal)
 
 
 def _asks_for_stale(declared: WireMessage, body: bytes) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from contextvars import ContextVar
 from typing import TypeVar
 
 import trio
@@ -11,12 +12,14 @@ from attrs import frozen
 
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.store.messages import ReadBarrier
-from swarm.ca.identity import PeerRole
+from swarm.ca.identity import Peer, PeerRole
 from swarm.model.store.view import StoreView
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
 from swarm.runtime.ref import Inlet
 from swarm.wire.codec import declaration
+from swarm.wire.local import LOCAL_SOCKET, LOCAL_SOCKET_OF
+from swarm.wire.routing.audit_rules import Operation
 from swarm.wire.routing.behalf import OnBehalf
 from swarm.wire.routing.forwarding import NO_LEADER_S, NoLeader
 
@@ -31,6 +34,9 @@ NOT_A_MANAGER = (
 """Docker's own message, since programs look for its beginning."""
 
 STARTING = "this manager is still starting: repeat the request in a moment"
+
+operator_login: ContextVar[str] = ContextVar("swarm_docker_login", default="")
+"""The login behind the local connection that this task serves; empty for root, or if it is unknown."""
 
 
 @frozen
@@ -76,7 +82,8 @@ class ClusterClient:
         Retried for a while if there is no leader, or if the manager that was asked no longer leads; the request then
         had no effect.
         """
-        actor = self.person or (await self._started()).router.local(declaration(request).to)
+        await self._started()
+        actor = self._client
         give_up_at = trio.current_time() + NO_LEADER_S
         while True:
             try:
@@ -90,3 +97,25 @@ class ClusterClient:
     def stream(self, request: Subscribe[R]) -> AbstractAsyncContextManager[Inlet[R]]:
         """A context with the items that an operator's request yields. Leaving it ends the request."""
         return (self.person or self.manager.router.local(declaration(request).to)).stream(request)
+
+    @property
+    def _client(self) -> OnBehalf:
+        """The sender of the present request."""
+        if self.person is not None:
+            return self.person
+        login = operator_login.get()
+        address = f"Docker's API on {LOCAL_SOCKET_OF}{login}" if login else f"Docker's API on {LOCAL_SOCKET}"
+        return OnBehalf(self.node.router, Peer(PeerRole.LOCAL, self.node.node_id), address)
+
+    # --- the audit log, for requests that become no message --------------------------------------------------------
+    async def record_first(self, operation: Operation) -> None:
+        """Record a request before it runs. See `AuditTrail.record_first`."""
+        await self.node.router.audit.record_first(self._client.caller, operation)
+
+    def record_later(self, operation: Operation) -> None:
+        """Record a request without waiting."""
+        self.node.router.audit.record_later(self._client.caller, operation)
+
+    def record_refusal(self, operation: Operation, error: SwarmError) -> None:
+        """Record that a request was denied."""
+        self.node.router.audit.record_refusal(self._client.caller, operation, error)

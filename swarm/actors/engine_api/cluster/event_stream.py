@@ -16,6 +16,7 @@ from swarm.docker_api.filters import Filters, read_any_filters
 from swarm.docker_api.service_json import compact
 from swarm.http.values import JSON_TYPE, Answer, HttpRequest, Response
 from swarm.model.ids import Instant
+from swarm.plan.narration import ClusterEvent, Subject
 from swarm.runtime.errors import SwarmError
 
 
@@ -36,13 +37,18 @@ async def _lines(
     journal, last = manager.journal(), manager.journal().newest
     if since is not None:
         past = [event for event in journal.since(manager.view(), since) if until is None or event.at <= until]
-        yield _text([*api_events(past)][-PAST_MAX:], filters)
+        yield _text([*_convert(past)][-PAST_MAX:], filters)
     try:
         async with aclosing(new_events(manager.store, manager.journal, last, end)) as items:
             async for item in items:
-                yield _text(api_events(item.events), filters)
+                yield _text(_convert(item.events), filters)
     except (SwarmError, trio.EndOfChannel):
         return  # this node is no longer a manager
+
+
+def _convert(events: Iterable[ClusterEvent]) -> Iterable[ApiEvent]:
+    """Return the events in Docker's form. Its API has none about users, and viewers read this stream too."""
+    return api_events([event for event in events if event.subject != Subject.USER])
 
 
 def _text(events: Iterable[ApiEvent], filters: Filters) -> bytes:

@@ -33,6 +33,7 @@ from swarm.model.states import FileKind, Membership, TaskState
 from swarm.model.store.view import StoreView
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView
+from swarm.wire.routing.audit_rules import describe_access
 
 RUNTIMES = {"container": True, "plugin": False, "attachment": False}
 """Whether the cluster has services with this runtime. To clients, all of them run containers."""
@@ -160,7 +161,9 @@ class Reads(Handlers):
 
     async def swarm(self, request: HttpRequest) -> Answer:
         """The cluster with its join tokens."""
-        return json_response(cluster_json(the_cluster(await self._cluster.view()), with_tokens=True))
+        cluster = the_cluster(await self._cluster.view())
+        self._cluster.record_later(describe_access("token.read", "worker", "manager"))  # dashboards poll this path
+        return json_response(cluster_json(cluster, with_tokens=True))
 
     async def info(self, request: HttpRequest) -> Answer:
         """The part `Swarm` of a node's `/info`."""

@@ -36,6 +36,7 @@ from swarm.wire.messages.networks import CreateNetwork, RemoveNetworks
 from swarm.wire.messages.node import LeaveCluster
 from swarm.wire.messages.roots import RotateRoot
 from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
+from swarm.wire.routing.audit_rules import Operation, describe_request
 
 REMOVED = Response(204)
 TASKS_GONE_S = 50.0
@@ -177,6 +178,7 @@ class Writes(Handlers):
         wanted = read_lone_manager(fields.values, node.file.listen, node.ports.interface_address)
         if wanted.advertise:
             node.save(evolve(node.file, advertise=wanted.advertise, advertise_found=False))
+        await self._cluster.record_first(Operation("cluster.force-new", (f"node/{node.node_id}",)))
         started = self._cluster.next()
         self._cluster.continue_alone()
         await started.wait()
@@ -195,8 +197,10 @@ class Writes(Handlers):
         node = self._cluster.node.router.own("node")
         if node is None:
             return NO_SWARM
+        leaving = LeaveCluster(force=is_on(request, "force"))
+        await self._cluster.record_first(describe_request("node.leave", leaving))
         try:
-            async with node.stream(LeaveCluster(force=is_on(request, "force"))) as progress:
+            async with node.stream(leaving) as progress:
                 async for step in progress:
                     if step.done:
                         break

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import trio
 from attrs import define, evolve, field
 
 from swarm.actors.context import ManagerContext, NodeContext
+from swarm.actors.engine_api.audit import RecordingEngine, record_engine_request
 from swarm.actors.engine_api.cluster.cluster import STARTING
 from swarm.actors.engine_api.elsewhere import Elsewhere
 from swarm.actors.engine_api.engine_api import DockerApi, cluster_routes
@@ -76,13 +77,15 @@ class DockerDoor(Actor):
 
         peer = Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id)
         cluster = evolve(self._api.cluster, person=OnBehalf(self._node.router, peer, caller.address))
-        front = Front(self._api.engine, self.job, self._node.clock)
-        front.show(cluster_routes(cluster), lambda: "active/manager", elsewhere=self._programs.elsewhere.answer)
+        front = Front(RecordingEngine(self._api.engine, cluster), self.job, self._node.clock)
+        elsewhere = self._programs.elsewhere
+        record = partial(record_engine_request, elsewhere, cluster)
+        front.show(cluster_routes(cluster), lambda: "active/manager", elsewhere=elsewhere.answer, record=record)
 
         def note(task_id: TaskId, text: str) -> None:
             self.job(self._note, NoteProgram(task_id, text, caller.node_id))
 
-        return PersonsFront(peer, front, self._programs, note)
+        return PersonsFront(peer, front, self._programs, note, cluster)
 
     async def _note(self, note: NoteProgram) -> None:
         """Record a program beside it, as `swarm exec` does: it also runs without a leader."""

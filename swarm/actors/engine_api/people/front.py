@@ -18,10 +18,13 @@ from attrs import define, evolve, field, frozen
 
 from swarm.actors.control.permissions import permit, person_of, require_own
 from swarm.actors.engine_api.cluster.answers import is_on
+from swarm.actors.engine_api.cluster.cluster import ClusterClient
 from swarm.actors.engine_api.elsewhere import PROGRAMS_MAX, Elsewhere
 from swarm.actors.engine_api.engine import Got
 from swarm.actors.engine_api.front import Front
-from swarm.actors.engine_api.people.rebuild import (
+from swarm.actors.engine_api.people.rights import Way, admit
+from swarm.actors.engine_api.people.seen import MARK, filter_container, is_seen_event, seen
+from swarm.actors.engine_api.rebuild import (
     BODY_BYTES_MAX,
     EXEC_CREATE,
     EXEC_START,
@@ -31,8 +34,6 @@ from swarm.actors.engine_api.people.rebuild import (
     parse_fields,
     rebuild_request,
 )
-from swarm.actors.engine_api.people.rights import Way, admit
-from swarm.actors.engine_api.people.seen import MARK, filter_container, is_seen_event, seen
 from swarm.actors.engine_api.refusals import refusal_of
 from swarm.actors.engine_api.versions import wrong_version
 from swarm.ca.identity import Peer
@@ -49,6 +50,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.programs import command_text
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.programs import RunProgram
+from swarm.wire.routing.audit_rules import Operation, describe_exec
 
 
 @frozen
@@ -86,6 +88,8 @@ class PersonsFront:
     front: Front
     programs: Programs
     note: Callable[[TaskId, str], None]
+    cluster: ClusterClient
+    """The cluster as this user reaches it."""
 
     async def answer(self, request: HttpRequest) -> Answer:
         """The answer to the client. A refusal says who may."""
@@ -94,8 +98,18 @@ class PersonsFront:
             try:
                 answer = await self._answer(request)
             except SwarmError as error:
+                # Denials of the cluster's messages do not get here: the router has recorded them, and `front` has answered.
+                if error.code is ErrorCode.DENIED:
+                    self.cluster.record_refusal(await self._describe(request), error)
                 answer = refusal_of(error)
         return self.front.dressed(answer)
+
+    async def _describe(self, request: HttpRequest) -> Operation:
+        """Describe a denied request for the audit log."""
+        parts = request.path.split("/")
+        task = await self.programs.elsewhere.task(unquote(parts[2])) if parts[1] == "containers" and parts[3:] else None
+        objects = () if task is None else (f"task/{task.id}",)
+        return Operation("docker.request", objects, f"{request.method} {request.path}")
 
     async def _answer(self, request: HttpRequest) -> Answer:
         view = await self.programs.elsewhere.cluster.view()
@@ -152,6 +166,9 @@ class PersonsFront:
         if verb == "archive":
             copy = Copy(rebuilt.value("path"), request.method == "PUT", rebuilt.value("copyUIDGID") == "1")
             permit(view, person, RunProgram(task.id, copy, ""))
+            if request.method != "HEAD":
+                await self.cluster.record_first(describe_exec("task", task.id, copy))
+                self.note(task.id, f"copies files {'to' if copy.is_written else 'from'} {brief(copy.path)}")
             if copy.is_written:
                 return await engine.upload(rebuilt, request.body)
         return await engine.forward(rebuilt)
@@ -163,6 +180,7 @@ class PersonsFront:
         program = build_program(fields)
         wanted = RunProgram(task.id, program, "")
         permit(view, person, wanted)
+        await self.cluster.record_first(describe_exec("task", task.id, program))
         rebuilt = rebuild_request(request, pattern, task.status.handle, fields)
         made = await self.programs.elsewhere.make_program(rebuilt, task.node_id)
         if isinstance(made, Response) and made.status < 300:

@@ -1,0 +1,152 @@
+"""The records of the audit log, and the pages in which the store keeps them."""
+
+from __future__ import annotations
+
+import re
+from enum import StrEnum
+from typing import Final
+
+from attrs import define, evolve, frozen
+
+from swarm.model.ids import Instant, Version
+from swarm.model.people import MARK
+from swarm.model.union_tags import union_tag
+
+ANONYMOUS: Final = "anonymous"
+"""The user of a record whose client had no certificate."""
+LOGIN: Final = "user.login"
+"""The action that exchanges a login token for a certificate."""
+NAME_LENGTH_MAX: Final = 160
+"""Characters of a user, source, action or object. Valid names are shorter."""
+DETAIL_LENGTH_MAX: Final = 300
+OBJECTS_MAX: Final = 100
+"""Objects that one record names."""
+REJECTED_OBJECTS_MAX: Final = 5
+"""The same for a rejected request, whose names may be arbitrary text."""
+_FIXED_BYTES: Final = 48
+"""An upper bound for the encoded numbers, enums and framing of a record."""
+_CREDENTIAL: Final = re.compile(r"(SWARM-1-|SWMKEY-1-|(?i:pass(?:word|wd)?2?|secret|token)=)\S+|(://)[^/\s]+(?=@)")
+
+
+class AuditResult(StrEnum):
+    """The outcome of an audited request."""
+
+    OK = "ok"
+    """The change was committed, in the same transaction as its record."""
+    ALLOWED = "allowed"
+    """The request was authorized, and recorded before it ran."""
+    UNCHANGED = "unchanged"
+    """The request succeeded, but the cluster was already as requested."""
+    DENIED = "denied"
+    FAILED = "failed"
+    DROPPED = "dropped"
+    """The record only counts requests that exceeded the rate limit."""
+
+
+class Retention(StrEnum):
+    """The parts of the log. Each has its own limits, so a record never evicts one of another part."""
+
+    CHANGES = "changes"
+    ACCESS = "access"
+    """Exec, file copies, reads of credentials, and requests to an engine."""
+    REJECTIONS = "rejections"
+    """Requests that had no effect."""
+
+
+@frozen(weakref_slot=False)
+class AuditRecord:
+    """Who did what, from where, and with which result."""
+
+    at: Instant
+    author: str
+    """As in revisions: `@anna` for a user, `NODE_ID` or `anna@NODE_ID` for an operator of a node. Empty if anonymous."""
+    source: str
+    """host:port of the client, or the socket that it used."""
+    action: str
+    objects: tuple[str, ...] = ()
+    """`kind/name`, such as `service/shop_web`."""
+    result: AuditResult = AuditResult.OK
+    detail: str = ""
+    retention: Retention = Retention.CHANGES
+    count: int = 1
+    """The number of identical requests that were coalesced into this record. `at` is the time of the first."""
+    user: str = ""
+    """The author with the name that its node had at the time. Set by the leader."""
+    index: Version = Version(0)
+    """The Raft entry that committed the record. Set by the store."""
+
+    @property
+    def principal(self) -> str:
+        """The certificate behind the record: `@anna`, a node's ID, or none. Limits apply per principal."""
+        login, _, node_id = self.author.rpartition(MARK)
+        return node_id if login else self.author
+
+    @property
+    def size_bytes(self) -> int:
+        """An upper bound for the record's encoded size."""
+        texts = (self.author, self.source, self.action, self.detail, self.user, *self.objects)
+        return _FIXED_BYTES + sum(len(text.encode()) + 3 for text in texts)
+
+
+@union_tag("AuditPage")
+@frozen(weakref_slot=False)
+class AuditPage:
+    """Consecutive records of one principal in one part of the log.
+
+    Dumps of the store contain pages, not records, so that the copy for a preview costs little however full the log is.
+    """
+
+    number: int
+    records: tuple[AuditRecord, ...]
+    """Oldest first; never empty."""
+    size_bytes: int
+    version: Version = Version(0)
+
+    @property
+    def id(self) -> str:
+        first = self.records[0]
+        return f"{first.retention}/{first.principal}/{self.number}"
+
+
+@define(eq=False)
+class AuditedRequest:
+    """A request in progress. The router creates it, and the store notes what became of its transactions."""
+
+    record: AuditRecord
+    is_proposed: bool = False
+    """A transaction with the record was proposed, and may commit even if the request fails."""
+    is_committed: bool = False
+
+
+def sanitize_record(record: AuditRecord) -> AuditRecord:
+    """Return the record with bounded, encodable texts in which nothing looks like a credential.
+
+    Records are built from fields that hold no credentials. The masking covers those that users type in the wrong place,
+    such as a token instead of its ID, or a password in a command line.
+    """
+    most = REJECTED_OBJECTS_MAX if record.retention is Retention.REJECTIONS else OBJECTS_MAX
+    omitted = len(record.objects) - most
+    detail = record.detail if omitted <= 0 else f"{omitted} more objects; {record.detail}".removesuffix("; ")
+    return evolve(
+        record,
+        author=_sanitize(record.author),
+        source=_sanitize(record.source),
+        action=_sanitize(record.action),
+        objects=tuple(map(_sanitize, record.objects[:most])),
+        detail=_sanitize(detail, DETAIL_LENGTH_MAX),
+        user=_sanitize(record.user),
+    )
+
+
+def _sanitize(text: str, length_max: int = NAME_LENGTH_MAX) -> str:
+    # Cut generously first: the cost must not depend on the input, and a URL's login ends only at its `@`.
+    text = _CREDENTIAL.sub(r"\1\2***", text[: 4 * length_max]).encode(errors="replace").decode()
+    return text if len(text) <= length_max else text[: length_max - 3] + "..."
+
+
+def format_record(record: AuditRecord) -> str:
+    """Return the record as one line for a log. Control characters in users' text are escaped."""
+    head = " ".join([record.user or record.author or ANONYMOUS, record.action, *record.objects])
+    repeats = f" x{record.count}" if record.count > 1 else ""
+    line = f"{head} from {record.source}: {record.result}{repeats}" + (f": {record.detail}" if record.detail else "")
+    return line if line.isprintable() else line.encode("unicode_escape").decode()

@@ -1,0 +1,105 @@
+"""Coalesces and rate-limits the audit records that wait on a node to be sent to the leader. Pure.
+
+Identical requests become one record with a count. Beyond that, each principal has a token bucket for records that nobody
+waits for. What exceeds it is only counted, in one record with the result DROPPED. Times are seconds of a monotonic clock.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final, TypeAlias
+
+from attrs import define, evolve, field
+
+from swarm.model.audit import AuditRecord, AuditResult, Retention
+
+BURST: Final = 60
+"""Distinct records that a principal may cause at once."""
+RATE_PER_S: Final = 1.0
+"""The sustained rate of such records."""
+BACKLOG_MAX: Final = 500
+"""Waiting records of one principal in one retention class. It bounds the memory while there is no leader."""
+BATCH_MAX: Final = 100
+"""Records in one Raft entry."""
+BUCKETS_SWEPT_AT: Final = 1024
+
+Key: TypeAlias = tuple[object, ...]
+
+
+@define(eq=False)
+class TokenBuckets:
+    """One token bucket for each key."""
+
+    burst: float
+    rate_per_s: float
+    _full_at: dict[str, float] = field(factory=dict)
+    """When each bucket will be full again. A full bucket needs no entry."""
+    _sweep_at: int = BUCKETS_SWEPT_AT
+
+    def take(self, key: str, now_s: float, tokens: int = 1) -> bool:
+        """Take tokens and return True, or take none if there are too few."""
+        full_at = max(self._full_at.get(key, now_s), now_s) + tokens / self.rate_per_s
+        if (full_at - now_s) * self.rate_per_s > self.burst + 1e-6:
+            return False
+        self._full_at[key] = full_at
+        if len(self._full_at) >= self._sweep_at:
+            self._full_at = {key: at for key, at in self._full_at.items() if at > now_s}
+            self._sweep_at = max(BUCKETS_SWEPT_AT, 2 * len(self._full_at))
+        return True
+
+
+@define(eq=False)
+class Backlog:
+    """The unsent records of one retention class, oldest first."""
+
+    _records: dict[Key, AuditRecord] = field(factory=dict)
+    _counts: dict[str, int] = field(factory=dict)
+    """The number of records by principal."""
+    _buckets: TokenBuckets = field(factory=lambda: TokenBuckets(BURST, RATE_PER_S))
+
+    def __len__(self) -> int:
+        return len(self._records)
+
+    def add(self, record: AuditRecord) -> Key | None:
+        """Add a record regardless of the rate. Return its key, or None if its principal has too many waiting."""
+        key = build_key(record)
+        if key not in self._records and self._counts.get(record.principal, 0) >= BACKLOG_MAX:
+            return None
+        self._merge(key, record)
+        return key
+
+    def offer(self, record: AuditRecord, now_s: float) -> None:
+        """Add a record if its principal is within the rate limit, or else count it as dropped."""
+        is_admitted = build_key(record) in self._records or self._buckets.take(record.principal, now_s)
+        if not is_admitted or self.add(record) is None:
+            self._merge((record.principal, record.retention), _build_dropped(record))
+
+    def take(self, most: int) -> dict[Key, AuditRecord]:
+        """Remove and return the oldest records."""
+        taken = dict(islice(self._records.items(), most))
+        for key, record in taken.items():
+            del self._records[key]
+            self._counts[record.principal] -= 1
+            if not self._counts[record.principal]:
+                del self._counts[record.principal]
+        return taken
+
+    def _merge(self, key: Key, record: AuditRecord) -> None:
+        known = self._records.get(key)
+        if known is None:
+            self._counts[record.principal] = self._counts.get(record.principal, 0) + 1
+        self._records[key] = record if known is None else evolve(known, count=known.count + record.count)
+
+
+def build_key(record: AuditRecord) -> Key:
+    """Return what identical requests have in common. The client's port differs with each connection."""
+    host = record.source.rpartition(":")[0] or record.source
+    return record.author, host, record.action, record.objects, record.result, record.detail
+
+
+def _build_dropped(record: AuditRecord) -> AuditRecord:
+    detail = "over the rate limit; the source is that of the first"
+    retention = Retention.REJECTIONS if record.retention is Retention.CHANGES else record.retention
+    return AuditRecord(
+        record.at, record.principal, record.source, "audit.drop", (), AuditResult.DROPPED, detail, retention
+    )

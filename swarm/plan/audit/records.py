@@ -1,0 +1,114 @@
+"""Completes audit records on the leader, where the store knows the names of nodes and objects. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from attrs import evolve
+
+from swarm.model.audit import ANONYMOUS, LOGIN, AuditRecord, AuditResult, Retention, sanitize_record
+from swarm.model.changes import AppendAudit, Change, Create, Delete, Group, Kind, Update
+from swarm.model.driver_volumes import DriverVolume
+from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
+from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Volume
+from swarm.model.people import MARK
+from swarm.model.states import UpdateState
+from swarm.model.store.node_names import author_name, node_name, task_name
+from swarm.model.store.view import StoreView
+
+PREFIX_LENGTH_MIN: Final = 2
+"""Shorter text is not resolved as the beginning of an ID, which would list a large part of a table."""
+
+
+def resolve_record(view: StoreView, record: AuditRecord) -> AuditRecord:
+    """Return the record as it is stored: with names instead of IDs, since the log outlives nodes and services."""
+    user = author_name(view, record.author) if record.author else ANONYMOUS
+    objects = tuple(dict.fromkeys(_resolve_object(view, text) for text in record.objects))
+    return sanitize_record(evolve(record, user=user, objects=objects))
+
+
+def record_transaction(view: StoreView, group: Group, request: AuditRecord, now: Instant) -> AuditRecord:
+    """Return the record of a transaction that is about to be proposed for a request. `view` is the state before it.
+
+    The record also names what the request changes indirectly, such as the services that get a config's new content.
+    """
+    affected = [name for change in group for name in _list_objects(view, change)]
+    record = evolve(request, at=now, objects=(*request.objects, *affected))
+    if request.action == LOGIN and len(affected) == 1:
+        # The client had no certificate yet. The user is the one whose token this transaction consumes.
+        record = evolve(record, author=MARK + affected[0].partition("/")[2])
+    if all(_is_no_op(view, change) for change in group):
+        record = evolve(record, result=AuditResult.UNCHANGED, retention=Retention.REJECTIONS)
+    elif len(revisions := [*_list_revisions(group)]) == 1:
+        record = evolve(record, detail="; ".join(filter(None, [f"revision {revisions[0].number}", record.detail])))
+    return resolve_record(view, record)
+
+
+def find_record(group: Group) -> AuditRecord | None:
+    """Return the record of an operator's transaction, or None for any other."""
+    return group[-1].record if len(group) > 1 and type(group[-1]) is AppendAudit else None
+
+
+def _list_revisions(group: Group) -> Iterator[Revision]:
+    return (change.object for change in group if isinstance(change, Create) and isinstance(change.object, Revision))
+
+
+def _list_objects(view: StoreView, change: Change) -> Iterator[str]:
+    match change:
+        case Create(Service() as service) | Update(Service() as service):
+            yield f"service/{service.spec.name}"
+        case Create(Node() as node) | Update(Node() as node):
+            yield f"node/{node.id}"
+        case Create(ClusterFile() as file):
+            yield f"{file.kind}/{file.name}"
+        case Create(Volume() | DriverVolume() as volume) | Update(Volume() | DriverVolume() as volume):
+            yield f"volume/{volume.id}"
+        case Update(Cluster() as cluster) if view.cluster is not None and cluster.people is not view.cluster.people:
+            before = {person.name: person for person in view.cluster.people}
+            yield from (f"user/{person.name}" for person in cluster.people if before.get(person.name) != person)
+
+
+def _is_no_op(view: StoreView, change: Change) -> bool:
+    """Return whether the change leaves everything as it is, apart from timestamps and revision numbers."""
+    match change:
+        case Create(Revision()):
+            return True  # the change of its service decides
+        case Update(Service() as after) if (before := view.service(after.id)) is not None:
+            status = before.update_status
+            if status is not None and status.state not in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED):
+                return after == before  # the same spec resumes a paused update
+            ignored = ("revision", "previous", "updated_at", "update_status")
+            return evolve(after, **{name: getattr(before, name) for name in ignored}) == before
+        case Update(Node() as node) if (old_node := view.node(node.id)) is not None:
+            return evolve(node, changed_at=old_node.changed_at, changed_by=old_node.changed_by) == old_node
+        case Update(Cluster() as cluster) if (old := view.cluster) is not None:
+            return evolve(cluster, changed_at=old.changed_at, changed_by=old.changed_by) == old
+        case Update(Volume() as volume) if (old_volume := view.volumes.named(volume.id)) is not None:
+            return evolve(volume, changed_at=old_volume.changed_at) == old_volume
+        case Update(DriverVolume() as csi_volume):
+            return csi_volume == view.volumes.of_drivers.named(csi_volume.id)
+        case Delete(Kind.VOLUME, id):
+            return view.volumes.named(id) is None
+    return False
+
+
+def _resolve_object(view: StoreView, text: str) -> str:
+    kind, _, name = text.partition("/")
+    if kind == "node":
+        return f"node/{node_name(view, NodeId(_complete_id(view, Kind.NODE, name)))}"
+    if kind in ("service", "task"):
+        # The target of an exec may be a service or a task. As there, a service takes precedence.
+        service = view.service_named(name) or view.service(ServiceId(_complete_id(view, Kind.SERVICE, name)))
+        if service is not None:
+            return f"service/{service.spec.name}"
+        if kind == "task" and (task := view.task(TaskId(_complete_id(view, Kind.TASK, name)))) is not None:
+            return f"task/{task_name(view, task)}"
+    return text
+
+
+def _complete_id(view: StoreView, kind: Kind, prefix: str) -> str:
+    """Return the only ID with this prefix, or else the prefix."""
+    found = [*islice(view.ids_with_prefix(kind, prefix), 2)] if len(prefix) >= PREFIX_LENGTH_MIN else []
+    return found[0] if len(found) == 1 else prefix

@@ -1,0 +1,39 @@
+"""The audit log: nodes submit records to the leader, and admins read them."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.audit import AuditRecord
+from swarm.plan.audit.query import AuditQuery
+from swarm.runtime.message import Request, Subscribe
+from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
+
+
+@wire_message("audit.submit", to="audit", at=At.LEADER, roles=NODES)
+@frozen
+class SubmitRecords(Request[None]):
+    """Commit records that belong to no transaction. Those of a worker always count as its own operators'."""
+
+    records: tuple[AuditRecord, ...]
+    is_retry: bool = False
+    """An earlier attempt may have been committed."""
+
+
+@frozen
+class AuditBatch:
+    """The next records, oldest first."""
+
+    records: tuple[AuditRecord, ...]
+    omitted: int = 0
+    """The number of older matches beyond the query's limit."""
+    older_managers: tuple[str, ...] = ()
+    """The managers because of which nothing is recorded at present."""
+
+
+@wire_message("audit.read", to="audit", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@frozen
+class ReadAudit(Subscribe[AuditBatch]):
+    """Stream the records that match, in at least one batch."""
+
+    query: AuditQuery = AuditQuery()

@@ -1,0 +1,197 @@
+"""Classifies every message for the audit log: when it is recorded, as which action, and about which objects. Pure.
+
+A record is built only from the fields that are named here, so the content of secrets, tokens, specs and registry logins
+cannot reach it. `tests/wire/routing/test_audit_rules.py` fails for a message that is in none of the tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from enum import Enum, auto
+from typing import Any, Final, TypeAlias
+
+from attrs import frozen
+
+from swarm.executors.programs import Copy, Program
+from swarm.model.audit import LOGIN, Retention
+from swarm.plan.programs import command_text
+from swarm.wire.messages.programs import FindFile
+
+WORDS_MAX: Final = 100
+"""Words of a command line that are looked at. A record keeps fewer."""
+
+
+class Timing(Enum):
+    """When a request that is not refused gets its record."""
+
+    TRANSACTION = auto()
+    """In the transaction that it commits."""
+    BEFORE = auto()
+    """Before it runs, because its effect is outside the store."""
+    NEVER = auto()
+    """It changes nothing and reveals no credential. Only a denial is recorded."""
+
+
+@frozen
+class Operation:
+    """What a request does, in the terms of the audit log."""
+
+    action: str
+    objects: tuple[str, ...] = ()
+    detail: str = ""
+    timing: Timing = Timing.TRANSACTION
+    retention: Retention = Retention.CHANGES
+
+
+Rule: TypeAlias = Callable[[Any], Operation]
+
+
+def _name_objects(kind: str, names: Iterable[str]) -> tuple[str, ...]:
+    return tuple([f"{kind}/{name}" for name in names if name])
+
+
+def _change(action: str, *names: str, detail: str = "", is_dry_run: bool = False) -> Operation:
+    """Describe a change of the store. The objects are of the kind that the action begins with."""
+    timing = Timing.NEVER if is_dry_run else Timing.TRANSACTION
+    return Operation(
+        action, _name_objects(action.partition(".")[0], names), "dry run" if is_dry_run else detail, timing
+    )
+
+
+def _effect(action: str, *names: str, detail: str = "", is_dry_run: bool = False) -> Operation:
+    """Describe a change of a machine."""
+    timing = Timing.NEVER if is_dry_run else Timing.BEFORE
+    return Operation(
+        action, _name_objects(action.partition(".")[0], names), "dry run" if is_dry_run else detail, timing
+    )
+
+
+def describe_access(action: str, *names: str, detail: str = "") -> Operation:
+    """Describe access to a task, a container or a credential."""
+    return Operation(action, _name_objects(action.partition(".")[0], names), detail, Timing.BEFORE, Retention.ACCESS)
+
+
+def describe_exec(kind: str, name: str, wanted: object) -> Operation:
+    """Describe what a `RunProgram` does in a `task` or a `container`. The environment is left out: it often holds secrets."""
+    match wanted:
+        case Program(command=command, user=user, privileged=is_privileged):
+            options = "privileged: " * is_privileged + (f"as {user}: " if user else "")
+            return describe_access(f"{kind}.exec", name, detail=options + command_text(command[:WORDS_MAX]))
+        case Copy(path=path, is_written=is_written):
+            return describe_access(f"{kind}.copy-{'in' if is_written else 'out'}", name, detail=path)
+        case FindFile(path=path):  # a step of a copy
+            return Operation(f"{kind}.stat", _name_objects(kind, [name]), path, Timing.NEVER)
+    return describe_access(f"{kind}.connect-engine", name)
+
+
+def _describe_user(request: Any) -> Operation:
+    parts = [
+        request.access is not None and f"role {request.access.name.lower()}",
+        request.stacks and f"stacks {','.join(request.stacks[:WORDS_MAX])}",
+        request.stacks == () and not request.is_new and "no stacks",
+        request.has_power and "host privileges granted",
+        request.has_power is False and not request.is_new and "host privileges withdrawn",
+        request.revokes and "logins revoked",
+        request.invites and "invited",
+    ]
+    action = "user.create" if request.is_new else "user.update"
+    return _change(action, request.name, detail="; ".join(part for part in parts if isinstance(part, str)))
+
+
+def _describe_node(request: Any) -> Operation:
+    spec = request.spec
+    return _change("node.update", request.id, detail=f"{spec.desired_role.name}, {spec.availability.name}".lower())
+
+
+def _describe_credential(kind: str, is_rotated: bool, *names: str) -> Operation:
+    return _change(f"{kind}.rotate", *names) if is_rotated else describe_access(f"{kind}.read", *names)
+
+
+AUDITED: Final[Mapping[str, Rule]] = {
+    "ca.join": lambda m: _change("node.join"),
+    "control.backup": lambda m: describe_access("cluster.backup"),
+    "control.cluster.update": lambda m: _change("cluster.update"),
+    "control.node.fence": lambda m: _change("node.fence", m.who),
+    "control.node.remove": lambda m: _change("node.remove", m.who, detail="forced" * m.force),
+    "control.node.rotate_keys": lambda m: _change("node.rotate-keys", *m.names),
+    "control.node.update": _describe_node,
+    "control.run.start": lambda m: _change("service.run", m.who),
+    "control.service.create": lambda m: _change("service.create", m.spec.name, is_dry_run=m.plan_only),
+    "control.service.remove": lambda m: _change("service.remove", m.who),
+    "control.service.rollback": lambda m: _change("service.rollback", m.who),
+    "control.service.update": lambda m: _change("service.update", m.id, is_dry_run=m.plan_only),
+    "control.token": lambda m: _describe_credential("token", m.rotate, m.role.name.lower()),
+    "control.unlock_key": lambda m: _describe_credential("unlock-key", m.rotate),
+    "drills.start": lambda m: _effect("node.drill", m.node_id, detail=f"{m.seconds:g} s", is_dry_run=m.is_tried),
+    "driver-volumes.create": lambda m: _change("volume.create", m.spec.name),
+    "driver-volumes.update": lambda m: _change("volume.update", m.name),
+    "exec.run": lambda m: describe_exec("task", m.who, m.wanted),
+    "files.create": lambda m: _change(f"{m.kind}.create", m.name),
+    "files.remove": lambda m: _change(f"{m.kind}.remove", *m.names),
+    "files.update": lambda m: _change(f"{m.kind}.update", m.name, is_dry_run=m.plan_only),
+    "images.offer": lambda m: _effect("image.offer", m.image),
+    "images.prune": lambda m: _effect("image.prune", is_dry_run=m.plan_only),
+    "images.prune_all": lambda m: _effect("image.prune", detail="all", is_dry_run=m.plan_only),
+    "images.remove": lambda m: _effect("image.remove", *m.images),
+    "images.renew_login": lambda m: _change("registry.renew-login", m.host),
+    "images.spread": lambda m: _effect("image.distribute", m.digest),
+    "networks.create": lambda m: _change("network.create", m.name),
+    "networks.remove": lambda m: _change("network.remove", *m.names),
+    "node.leave": lambda m: _effect("node.leave", detail="forced" * m.force),
+    "node.stop": lambda m: _effect("node.stop"),
+    "people.login": lambda m: _change(LOGIN),
+    "people.remove": lambda m: _change("user.remove", *m.names),
+    "people.renew": lambda m: describe_access("user.renew-login"),
+    "people.write": _describe_user,
+    "rebalancer.begin": lambda m: _change("service.rebalance", m.service),
+    "rebalancer.call_off": lambda m: _change("task.cancel-move", m.task_id),
+    "root.rotate": lambda m: _change("ca.rotate"),
+    "token.create": lambda m: _change("token.create", detail=f"for a {m.role.name.lower()}"),
+    "token.remove": lambda m: _change("token.remove", *m.ids),
+    "volumes.copies": lambda m: _change("volume.set-replicas", m.name),
+    "volumes.move": lambda m: _change("volume.move", m.name, detail=f"to {m.node}"),
+    "volumes.promote": lambda m: _change("volume.promote", m.name),
+    "volumes.prune": lambda m: _change("volume.prune", m.name, is_dry_run=m.is_dry_run),
+    "volumes.remove": lambda m: _change("volume.remove", *m.names),
+    "volumes.update": lambda m: _change("volume.update", m.name),
+}
+"""Requests that are recorded, by tag."""
+
+DENIALS_ONLY: Final = frozenset("""
+    agent.check_leave audit.read ca.renew_expired ca.root control.cluster.get control.cluster.watch control.events
+    control.foresee control.logs control.names control.node.get control.node.list control.node.progress control.service.get
+    control.service.history control.service.list control.service.progress control.service.why control.task.get
+    control.task.list docker.connect doctor.examine drills.report examiner.examine files.get files.list files.read
+    images.list images.origin images.resolve networks.get networks.list node.status node.unlock people.list people.whoami
+    rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
+""".split())  # noqa: SIM905  # fmt: skip
+"""Requests that are recorded only when they are denied: reads, and three others.
+
+`docker.connect` only carries requests, which are recorded one by one. `ca.renew_expired` comes from daemons. `node.unlock`
+has an effect only on a locked manager, which can reach neither its own log nor the leader.
+"""
+
+INTERNAL: Final = frozenset("""
+    agent.logs audit.submit ca.renew ca.retire control.note_program dispatcher.authorize_image dispatcher.await_departure
+    dispatcher.confirm_networks dispatcher.describe dispatcher.find_gone dispatcher.get_file dispatcher.heartbeat dispatcher.leave
+    dispatcher.leave_warnings dispatcher.open_session dispatcher.renew_lease dispatcher.report dispatcher.usage
+    drills.stand_still drivers.answer drivers.begin drivers.confirm drivers.follow drivers.released examiner.relay
+    examiner.relay_services examiner.relay_ways examiner.try_services examiner.try_ways examiner.waits_for_key exec.input
+    exec.run_there images.find images.follow images.login images.needed images.survey images.trouble images.unused
+    log_relay.read raft.bulk raft.join raft.leave raft.messages volumes.admit volumes.copied volumes.directories
+    volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
+    volumes.set_aside
+""".split())  # noqa: SIM905  # fmt: skip
+"""Messages between daemons. They are recorded only when the sender's role may not send them."""
+
+
+def describe_request(tag: str, message: object) -> Operation:
+    """Return what a request does. `message` is None if it was refused before it was decoded."""
+    rule = AUDITED.get(tag)
+    if rule is not None and message is not None:
+        return rule(message)
+    if rule is not None:
+        return Operation(tag)
+    name = getattr(message, "who", "") or getattr(message, "name", "")
+    kind = getattr(message, "kind", "object")
+    return Operation(tag, _name_objects(kind, [name]), timing=Timing.NEVER)
