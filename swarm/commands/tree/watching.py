@@ -1,4 +1,4 @@
-"""`swarm ui`, `swarm top`, `swarm events` and `swarm doctor`: how the cluster is doing."""
+"""`swarm ui`, `swarm top`, `swarm events`, `swarm audit` and `swarm doctor`: how the cluster is doing."""
 
 from __future__ import annotations
 
@@ -66,6 +66,43 @@ def events(
     events.events(
         list_context_of(context.socket, format, False, filter), events.EventsQuery(since, until, after, program), now()
     )
+
+
+@app.command()
+def audit(
+    user: Annotated[
+        str, typer.Option("--user", metavar="NAME", help="A user, a login on a node, a node, or anonymous")
+    ] = "",
+    object: Annotated[
+        str, typer.Option("--object", metavar="NAME", help="An object: shop_web, secret/shop_key or 'shop_*'")
+    ] = "",
+    action: Annotated[
+        str, typer.Option("--action", metavar="NAME", help="An action, or all of a kind: service.update, secret")
+    ] = "",
+    result: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--result", metavar="RESULT", help="ok, allowed, unchanged, denied, failed or dropped; repeatable"
+        ),
+    ] = None,
+    since: Annotated[
+        str | None, typer.Option("--since", help="Show records since then: 10m (ago) or 2026-01-31T12:00")
+    ] = None,
+    until: Annotated[str | None, typer.Option("--until", help="Show records until then, as for --since")] = None,
+    limit: Annotated[
+        int, typer.Option("--limit", min=0, max=1_000_000, help="Show only this many of the newest records; 0: all")
+    ] = 200,
+    format: Format = "table",
+    socket: Socket = None,
+) -> None:
+    """Show the audit log: changes, logins, exec, file copies and refusals.
+
+    For admins. Records are shown oldest first, and must match every filter.
+    """
+    from swarm.commands import audit
+
+    options = audit.AuditOptions(user, object, action, tuple(result or ()), since, until, limit)
+    audit.show_records(context_of(socket, format), options, now())
 
 
 @app.command()
