@@ -19,6 +19,7 @@ from swarm.model.objects import Cluster, Node, RootRotation
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
+from swarm.plan.logins import require_invitation
 
 KEY = "root"
 """The only key: there is one root."""
@@ -104,6 +105,8 @@ def _end(cluster: Cluster, rotation: RootRotation) -> Group:
         root_key=rotation.root_key,
         tokens=rotation.tokens,
         limited_tokens=(),
+        # Like a join token, an invitation names the root that is being dropped.
+        people=tuple([require_invitation(one, one.token_until) if one.token else one for one in cluster.people]),
         rotation=None,
         signers=rotation.signers,
     )

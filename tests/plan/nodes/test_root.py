@@ -14,9 +14,11 @@ from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.objects import Cluster, JoinTokens, Node, NodeStatus, RootRotation
+from swarm.model.people import Person
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
 from swarm.model.store.store import Store
+from swarm.plan.logins import needs_invitation
 from swarm.plan.nodes.root import RootPlanner
 from swarm.plan.progress.rehearsal import Rehearsal
 from tests.examples import examples
@@ -76,6 +78,15 @@ def test_the_old_root_goes_with_the_last_node_that_moves() -> None:
     assert (done.rotation, done.root_certificate, done.root_key) == (None, NEW, b"new key")
     assert (done.tokens, done.limited_tokens) == (JoinTokens("new w", "new m"), ()), "all name the root of their time"
     assert done.trusted_roots == done.signing_root == NEW
+
+
+def test_invitation_that_names_the_old_root_ends_with_it() -> None:
+    here = world(node("a"))
+    begin(here)
+    people = (Person("anna", token="digest", token_until=Instant(60.0)), Person("bob"))
+    here.commit([(Update(evolve(here.store.cluster, people=people)),)])
+    change(here, node("a", NEW))
+    assert [needs_invitation(person) for person in here.store.cluster.people] == [True, False]
 
 
 def test_an_absent_node_holds_it_up_for_the_grace_and_no_longer() -> None:
