@@ -99,7 +99,9 @@ def invite(context: Context, name: str, revoke: bool, expires: str) -> None:
 
 def list_people(context: Context, now: float) -> None:
     def row(person: PersonView) -> tuple[str, ...]:
-        waits = "not logged in yet" if person.is_invited else ""
+        waits = (
+            "not logged in yet" if person.is_invited else "needs a new invitation" if person.needs_invitation else ""
+        )
         return (
             person.name,
             person.access.name.lower(),

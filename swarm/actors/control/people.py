@@ -26,6 +26,7 @@ from swarm.model.quote import quoted
 from swarm.model.rules import validate
 from swarm.model.store.node_names import author_name
 from swarm.model.store.view import StoreView
+from swarm.plan.logins import needs_invitation
 from swarm.plan.quotas import measure_user
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import on
@@ -277,6 +278,7 @@ def view_of(person: Person, now: Instant) -> PersonView:
         person.created_at,
         person.created_by,
         person.quota,
+        needs_invitation=needs_invitation(person),
     )
 
 

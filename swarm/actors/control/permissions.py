@@ -67,7 +67,7 @@ Check: TypeAlias = Callable[[StoreView, Person, Any], None]
 
 
 LOGGED_OUT = (
-    "this login no longer counts, since an admin has ended it; "
+    "this login no longer counts, because an admin ended it or the cluster was restored; "
     "`swarm user invite NAME` on a manager prints what logs in again"
 )
 

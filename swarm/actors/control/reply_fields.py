@@ -403,7 +403,7 @@ VERDICTS: Mapping[type, Mapping[str, Verdict]] = {
     NetworkCreated: _show("network", warnings=_filter_texts),
     FileWritten: _show("file is_new services"),
     # The cluster and its users
-    PersonView: _show("name access stacks has_power is_invited created_at created_by quota usage"),
+    PersonView: _show("name access stacks has_power is_invited created_at created_by quota usage needs_invitation"),
     Quota: _show("nano_cpus memory_bytes tasks"),
     QuotaUsage: _show("nano_cpus memory_bytes tasks"),
     PersonCertificate: _show("name pem root_pem cluster_id managers"),

@@ -25,6 +25,8 @@ class PersonView:
     quota: Quota | None = None
     usage: QuotaUsage | None = None
     """How much the user's stacks use. None without a quota."""
+    needs_invitation: bool = False
+    """A restore or a new root has ended the user's logins, and nobody has invited them since."""
 
 
 @frozen
