@@ -1,7 +1,7 @@
 """A deployer sends the operators' requests from a machine outside the cluster, while admins change and revoke the login.
 
 A request that the deployer may not send is repeated by an admin, so the rest of the story is not starved. The deployer must
-never change a service outside of their stacks, and must not be answered once removed.
+never change a service outside of their stacks, get host privileges that nobody granted, or be answered once removed.
 """
 
 from __future__ import annotations
@@ -10,13 +10,15 @@ from collections.abc import Sequence
 from typing import Any
 
 import trio
+from attrs import evolve
 
 from swarm.actors.context import NodeNet
 from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
 from swarm.ca.credentials import Credentials
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Revision
-from swarm.model.people import MARK, Access
+from swarm.model.people import MARK, Access, Person, Quota
+from swarm.model.specs import Isolation, Mount
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.network.net import DialError, Transport
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -25,10 +27,12 @@ from swarm.testing.executor import SimulatedMachine
 from swarm.testing.faults import manager
 from swarm.testing.sim.machine import SimClock, SimMachine
 from swarm.testing.sim.ports import SimPorts
+from swarm.wire.messages.control import UpdateService
 from swarm.wire.messages.people import LogIn, RemovePeople, RenewLogin, WritePerson
 from swarm.wire.routing.links import open_links
 from tests.sim.intruder import Deaf
 from tests.sim.storm.features.base import Action, Feature, actor_of
+from tests.sim.storm.features.containers import is_container
 from tests.sim.storm.features.stacks import STACKS
 from tests.sim.storm.files import NAMES
 
@@ -36,6 +40,11 @@ USER = "anna"
 STACK = STACKS[0]
 OWNED = (STACK, *(name for _, name in NAMES))
 """The stack, and the secrets and configs that its services use."""
+ESCALATIONS = (
+    {"isolation": Isolation(privileged=True)},
+    {"cap_add": ("SYS_ADMIN",)},
+    {"mounts": (Mount("/h", f"{STACK}_h", driver_options={"type": "tmpfs", "device": "/", "o": '{{"bind"}}'}),)},
+)
 APPLY_S = 0.5
 DIAL_S = 5.0
 ASK_S = 30.0
@@ -71,15 +80,13 @@ class Users(Feature):
         self.story.send = self._send
 
     def actions(self) -> Sequence[Action]:
-        return (self.log_in, self.log_in, self.renew, self.remove)
+        return (self.log_in, self.log_in, self.renew, self.remove, self.escalate)
 
     async def log_in(self) -> None:
         """Add or invite the user, perhaps revoking older logins, and log in with the token."""
-        invitation = await self.story.ask_as_admin(
-            WritePerson(
-                USER, Access.DEPLOYER, OWNED, self.draw.one_in(2), not self._exists(), revokes=self.draw.one_in(2)
-            )
-        )
+        request = WritePerson(USER, Access.DEPLOYER, OWNED, self.draw.one_in(2), not self._exists())
+        quota = Quota(tasks=self.draw.pick((None, 3, 20)))
+        invitation = await self.story.ask_as_admin(evolve(request, revokes=self.draw.one_in(2), quota=quota))
         key = new_key(self.draw.bytes(KEY_RANDOM_BYTES))
         issued = await self.story.ask_as_admin(LogIn(invitation.token, make_request(key)))
         self._credentials = Credentials(issued.pem, key, issued.root_pem)
@@ -92,6 +99,23 @@ class Users(Feature):
 
     async def remove(self) -> None:
         await self.story.ask_as_admin(RemovePeople((USER,)))
+
+    async def escalate(self) -> None:
+        """Ask for access to the node in a container of the stack, unless the user has host privileges."""
+        service = self.pick_service(lambda spec: spec.name.startswith(f"{STACK}_") and is_container(spec))
+        user, changes = self._find_user(), self._user_changes
+        if user is None or user.has_power:
+            return
+        runtime = evolve(service.spec.task.runtime, **self.draw.pick(ESCALATIONS))
+        spec = evolve(service.spec, task=evolve(service.spec.task, runtime=runtime))
+        try:
+            await self._ask_as_user(UpdateService(service.id, service.version, spec))
+        except SwarmError as error:
+            if "host privileges" in error.text:
+                self.world.checkers.probe("host privileges refused to a user")
+            raise
+        if changes == self._user_changes:
+            self.world.checkers.fail(f"{USER} got host privileges for {spec.name}: {runtime}")
 
     async def _send(self, request: Request[Any]) -> Any:
         if not self.story.is_calm and self.draw.one_in(2):
@@ -128,7 +152,11 @@ class Users(Feature):
         return answer
 
     def _exists(self) -> bool:
-        return self.store.cluster is not None and any(person.name == USER for person in self.store.cluster.people)
+        return self._find_user() is not None
+
+    def _find_user(self) -> Person | None:
+        people = () if self.store.cluster is None else self.store.cluster.people
+        return next((person for person in people if person.name == USER), None)
 
     def _check_author(self, event: Event) -> None:
         before, after = event.before, event.after
@@ -138,3 +166,7 @@ class Users(Feature):
             self.world.checkers.probe("deployed by a user")
             if not after.spec.name.startswith(f"{STACK}_"):
                 self.world.checkers.fail(f"{USER} changed {after.spec.name}, which is not in stack {STACK}")
+        if before is None and isinstance(after, Revision) and after.spec.confinement is not None:
+            self.world.checkers.probe("confined revision")
+            if not after.spec.name.startswith(f"{after.spec.confinement.stack}_"):
+                self.world.checkers.fail(f"{after.spec.name} is confined to stack {after.spec.confinement.stack}")
