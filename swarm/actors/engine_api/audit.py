@@ -19,6 +19,7 @@ from swarm.actors.engine_api.rebuild import EXEC_CREATE, build_program, parse_fi
 from swarm.executors.programs import Copy
 from swarm.http.routes import split_version
 from swarm.http.values import Answer, Headers, HttpRequest, ReadBody, Refusal, Response
+from swarm.model.store.node_names import task_name
 from swarm.runtime.errors import SwarmError
 from swarm.wire.routing.audit_rules import Operation, describe_access, describe_exec
 
@@ -94,7 +95,7 @@ def _is_recorded_for_admins(method: str, parts: list[str]) -> bool:
 
 async def _name_container(elsewhere: Elsewhere, name: str) -> tuple[str, str]:
     task = await elsewhere.task(name)
-    return ("container", name) if task is None else ("task", task.id)
+    return ("container", name) if task is None else ("task", task_name(elsewhere.cluster.manager.view(), task))
 
 
 def _describe_exec_body(kind: str, name: str, body: bytes) -> Operation:

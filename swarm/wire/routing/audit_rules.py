@@ -91,6 +91,7 @@ def _describe_user(request: Any) -> Operation:
         request.stacks == () and not request.is_new and "no stacks",
         request.has_power and "host privileges granted",
         request.has_power is False and not request.is_new and "host privileges withdrawn",
+        request.quota is not None and "quota changed",
         request.revokes and "logins revoked",
         request.invites and "invited",
     ]

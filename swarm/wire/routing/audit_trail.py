@@ -84,6 +84,10 @@ class AuditTrail:
         """Begin to record, as this node of a cluster."""
         self._node_id, self._now, self._find_leader = node_id, now, find_leader
 
+    def disconnect(self) -> None:
+        """Stop recording. Docker's API outlives the node, and may still report a request after the nursery has closed."""
+        self._find_leader = None
+
     # --- requests --------------------------------------------------------------------------------------------------
     def begin(self, caller: Caller, tag: str, message: object) -> tuple[Caller, Operation | None]:
         """Prepare an authorized request. Return the caller to deliver it with, and what to record before that, if anything."""

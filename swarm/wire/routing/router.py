@@ -268,9 +268,11 @@ def _asks_for_stale(declared: WireMessage, body: bytes) -> bool:
 async def open_router(entropy: Entropy) -> AsyncIterator[Router]:
     """A router whose waiting calls end with this context."""
     async with trio.open_nursery() as nursery:
+        router = Router(nursery, entropy)
         try:
-            yield Router(nursery, entropy)
+            yield router
         finally:
+            router.audit.disconnect()
             nursery.cancel_scope.cancel()
 
 

@@ -46,6 +46,7 @@ from swarm.model.ids import Instant, TaskId
 from swarm.model.objects import Task
 from swarm.model.people import Person
 from swarm.model.quote import brief
+from swarm.model.store.node_names import task_name
 from swarm.model.store.view import StoreView
 from swarm.plan.programs import command_text
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -108,7 +109,7 @@ class PersonsFront:
         """Describe a denied request for the audit log."""
         parts = request.path.split("/")
         task = await self.programs.elsewhere.task(unquote(parts[2])) if parts[1] == "containers" and parts[3:] else None
-        objects = () if task is None else (f"task/{task.id}",)
+        objects = () if task is None else (f"task/{task_name(self.cluster.manager.view(), task)}",)
         return Operation("docker.request", objects, f"{request.method} {request.path}")
 
     async def _answer(self, request: HttpRequest) -> Answer:
@@ -167,7 +168,7 @@ class PersonsFront:
             copy = Copy(rebuilt.value("path"), request.method == "PUT", rebuilt.value("copyUIDGID") == "1")
             permit(view, person, RunProgram(task.id, copy, ""))
             if request.method != "HEAD":
-                await self.cluster.record_first(describe_exec("task", task.id, copy))
+                await self.cluster.record_first(describe_exec("task", task_name(view, task), copy))
                 self.note(task.id, f"copies files {'to' if copy.is_written else 'from'} {brief(copy.path)}")
             if copy.is_written:
                 return await engine.upload(rebuilt, request.body)
@@ -180,7 +181,7 @@ class PersonsFront:
         program = build_program(fields)
         wanted = RunProgram(task.id, program, "")
         permit(view, person, wanted)
-        await self.cluster.record_first(describe_exec("task", task.id, program))
+        await self.cluster.record_first(describe_exec("task", task_name(view, task), program))
         rebuilt = rebuild_request(request, pattern, task.status.handle, fields)
         made = await self.programs.elsewhere.make_program(rebuilt, task.node_id)
         if isinstance(made, Response) and made.status < 300:
