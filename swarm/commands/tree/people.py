@@ -37,7 +37,7 @@ Power = Annotated[
     bool | None,
     typer.Option(
         "--allow-power/--no-allow-power",
-        help="A deployer may also start what has power over its node: plain processes, binds, privileged containers",
+        help="Give a deployer all host privileges, such as plain processes, binds and privileged containers",
         show_default=False,
     ),
 ]
