@@ -261,3 +261,16 @@ def test_deployers_update_keeps_what_was_hidden() -> None:
             assert get_login(get_service(world, "shop_web").spec) == ""
 
     holds("hidden", story)
+
+
+def test_refused_rollback_does_not_name_a_revoked_secret() -> None:
+    async def story(world: World) -> None:
+        await plant_canaries(world)
+        service = get_service(world, "shop_web")
+        await ask_as_admin(world, control.UpdateService(service.id, service.version, make_spec("shop_web")))
+        async with log_in(world, Access.DEPLOYER) as link:
+            refusals.append(await receive_all(link, control.RollbackService("shop_web")))
+
+    refusals: list[bytes] = []
+    holds("revoked", story)
+    assert b"may not" in refusals[0] and b"canary" not in refusals[0]
