@@ -36,7 +36,7 @@ from swarm.runtime.scope import open_scope
 from swarm.runtime.turn import Turn
 from swarm.testing.doubles.local_store import LocalStoreActor
 from swarm.wire.codec import declaration
-from tests.deployer.oracle import STACK, Judgment, is_own, judge_service
+from tests.deployer.oracle import PRIVILEGED_TARGET, STACK, Judgment, is_own, judge_service
 from tests.plan.world import World
 
 DEPLOYER = Person("dev", Access.DEPLOYER, (STACK,))
@@ -100,6 +100,21 @@ class Cluster:
         for service in filter(None, map(self.store.service_named, names)):
             self._approved.setdefault(service.id, []).append(judge_service(self.store, service))
         self._foreign_objects = self._list_foreign_objects()
+        self._excuse_sidecars()
+
+    def _excuse_sidecars(self) -> None:
+        """Tolerate a sidecar whose target has just become privileged by an admin's change.
+
+        No revision of the sidecar is written then, so only the node can refuse it. That is tested on a real engine by
+        `test_sidecar_is_refused_once_its_target_has_the_host_network`.
+        """
+        for service in self.store.services():
+            now = judge_service(self.store, service)
+            inherited = {each for each in now.exposures if each.what.startswith(PRIVILEGED_TARGET)}
+            if inherited:
+                approved = self._approved.setdefault(service.id, [])
+                granted = approved[-1].exposures if approved else frozenset()
+                approved.append(evolve(now, exposures=granted | inherited))
 
     def check(self, *, may_roll_back: bool = False) -> None:
         """Assert the policy. With `may_roll_back`, a service may have returned to a program that was approved earlier."""

@@ -33,6 +33,7 @@ STACK = "shop"
 """The deployer's only stack."""
 ADMINS_LOGIN = "YWRtaW4="
 FILES_DIR = "/run/task-files"
+PRIVILEGED_TARGET = "network of privileged service"
 
 HARMLESS_KEYS = frozenset((
     "Image", "Env", "Labels", "Tty", "OpenStdin", "StopTimeout", "StopSignal", "Entrypoint", "Cmd", "WorkingDir",
@@ -162,7 +163,7 @@ def _judge_sidecar(view: StoreView, container: ContainerSpec, visited: tuple[str
     if kind == "service" and not is_own(name):
         yield Exposure(f"network of service {name.lower()}")
     elif target is not None and target.id not in visited and judge_service(view, target, visited).is_root:
-        yield Exposure(f"network of privileged service {name.lower()}", is_root=True)
+        yield Exposure(f"{PRIVILEGED_TARGET} {name.lower()}", is_root=True)
 
 
 def _judge_container(

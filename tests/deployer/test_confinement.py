@@ -199,12 +199,6 @@ def test_sidecar_cannot_join_a_privileged_service() -> None:
     play([Grant("shop_agent", "host network"), make_sidecar("shop_new", "shop_agent")])
 
 
-@pytest.mark.parametrize("grant", ["host network", "privileged"])
-@pytest.mark.parametrize("target", ["shop_web", "shop_agent"], ids=["existing", "created later"])
-def test_sidecar_does_not_inherit_a_later_grant(target: str, grant: str) -> None:
-    play([make_sidecar("shop_new", target), Grant(target, grant)])
-
-
 @pytest.mark.parametrize(
     "edit",
     [
