@@ -15,7 +15,7 @@ from attrs import frozen
 
 from swarm.actors.control.lookup import find_service, find_task
 from swarm.actors.control.refusals import refuse_requirements
-from swarm.actors.control.replies import veil
+from swarm.actors.control.replies import restore_hidden, veil
 from swarm.ca.identity import Peer
 from swarm.executors.programs import Copy, Program
 from swarm.model.access.privileges import Privilege, Requirement
@@ -167,8 +167,10 @@ def _check_changed_service(view: StoreView, person: Person, message: control.Upd
 def _check_spec(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> None:
     """Refuse before the spec is validated, or the error would reveal whether another stack's secret exists."""
     require_own(person, spec.name)
-    if not any(length_problems(spec, former)):  # validation refuses an oversized spec before it looks at anything else
-        refuse_requirements(person, find_new_requirements(view, person, spec, former), service=spec.name)
+    if any(length_problems(spec, former)):
+        return  # validation refuses an oversized spec before it looks at anything else
+    complete = spec if former is None else restore_hidden(person, spec, former)
+    refuse_requirements(person, find_new_requirements(view, person, complete, former), service=spec.name)
 
 
 def _check_file_update(view: StoreView, person: Person, message: secrets.UpdateFile) -> None:

@@ -14,6 +14,7 @@ from attrs import evolve
 
 from swarm.commands import output
 from swarm.commands.context import Context, fail, stop, usage
+from swarm.model.hidden import HIDDEN_LOGIN, SAME_LOGIN
 from swarm.model.image import image_name, image_problem, names_one_image, registry_of, with_tag
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.runtime.errors import SwarmError
@@ -150,8 +151,9 @@ def with_digest(
         if with_note:
             _tell_unknown(runtime.image, "its registry did not answer before")
         return spec
+    login = "" if runtime.registry_auth in (HIDDEN_LOGIN, SAME_LOGIN) else runtime.registry_auth
     try:
-        image = image_of_now(runtime.image, runtime.registry_auth, os.environ)
+        image = image_of_now(runtime.image, login, os.environ)
     except ExecutorError as error:
         if isinstance(error, RegistrySilent):
             silent.add(registry)

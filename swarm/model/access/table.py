@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Hashable, Iterator, Mapping
 
+from attrs import evolve
+
 from swarm.model.access import values
 from swarm.model.access.privileges import Privilege, Requirement
 from swarm.model.access.verdicts import (
@@ -29,6 +31,7 @@ from swarm.model.access.volume_options import classify_volume
 from swarm.model.labels import STACK_LABEL
 from swarm.model.mounts import group_of
 from swarm.model.quote import brief, quoted
+from swarm.model.shares import LOGIN
 from swarm.model.specs import (
     Autoscale,
     Confinement,
@@ -140,6 +143,10 @@ def _check_mount_source(mount: Mount, source: str, surroundings: Surroundings) -
 
 
 def _check_volume_options(mount: Mount, value: object, surroundings: Surroundings) -> Iterator[Requirement]:
+    if login := mount.driver_options.get(LOGIN):  # another stack's login is granted for one server only
+        yield evolve(
+            require_ownership("--mount (credentials)", "secret", login), detail=_identify_mount(mount, surroundings)
+        )
     if (privilege := classify_volume(mount.driver, mount.driver_options)) is not None:
         if mount.driver in ("", "local"):
             text = f"a volume on {quoted(mount.driver_options.get('device', ''))} with these driver options"
