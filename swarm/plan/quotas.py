@@ -18,20 +18,45 @@ from swarm.plan.runs.history import AT_ONCE_MAX
 from swarm.plan.services.revise import as_scaled_since
 from swarm.plan.wording import cores, size
 
+SLOW_STOP_S = 60.0
+"""A task with a longer grace period counts until it has stopped. Other tasks free their share as soon as they are told to
+stop, so that one deployment can move capacity from one service to another."""
 
-def measure_user(view: StoreView, person: Person) -> QuotaUsage:
-    """Return the usage of all services in the user's stacks."""
-    return _combine(sum, [_measure_service(view, one) for one in view.services() if owns(person, one.spec.name)])
+
+def measure_user(view: StoreView, person: Person, without: str = "") -> QuotaUsage:
+    """Return the usage of the user's stacks. Of the service named `without`, only tasks that are stopping count."""
+    services = [one for one in view.services() if owns(person, one.spec.name) and one.spec.name != without]
+    return _combine(sum, [*(_measure_service(view, one) for one in services), *_measure_stopping_tasks(view, person)])
 
 
 def _measure_service(view: StoreView, service: Service) -> QuotaUsage:
     """An update can stall or roll back, so the old tasks and the previous revision count until it has ended."""
-    specs = [view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_up]
-    found = [_measure_spec(view, service.spec), _combine(sum, map(_measure_task, filter(None, specs)))]
+    found = [_measure_spec(view, service.spec)]
+    specs = filter(None, (view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_up))
+    running = [*map(_measure_task, specs)]
+    if any(usage != _measure_task(service.spec) for usage in running):
+        found.append(_combine(sum, running))
     if service.previous is not None and service.may_start(service.previous):
         previous = view.revision(service.id, service.previous)
         found += [] if previous is None else [_measure_spec(view, as_scaled_since(view, service, previous))]
     return _combine(max, found)
+
+
+def _measure_stopping_tasks(view: StoreView, person: Person) -> Iterator[QuotaUsage]:
+    """Measure the tasks that are slow to stop, including those of removed services."""
+    for id in view.services_with_tasks():
+        service = view.service(id)
+        if service is not None and not owns(person, service.spec.name):
+            continue
+        for task in view.tasks_of_service(id):
+            is_stopping = task.is_on_node and (service is None or not task.is_live)
+            spec = view.spec_of(task) if is_stopping else None
+            if (
+                spec is not None
+                and owns(person, spec.name)
+                and (getattr(spec.task.runtime, "stop_grace_s", 0) or 0) > SLOW_STOP_S
+            ):
+                yield _measure_task(spec)
 
 
 def _measure_spec(view: StoreView, spec: ServiceSpec | None) -> QuotaUsage:
@@ -83,8 +108,7 @@ def describe_excess(view: StoreView, person: Person, spec: ServiceSpec, former: 
     wanted, before = _measure_spec(view, spec), _measure_spec(view, former)
     if _combine(max, (wanted, before)) == before:
         return
-    others = (one for one in view.services() if owns(person, one.spec.name) and one.spec.name != spec.name)
-    total = _combine(sum, [wanted, *(_measure_service(view, one) for one in others)])
+    total = _combine(sum, [wanted, measure_user(view, person, without=spec.name)])
     if (most := person.quota.nano_cpus) is not None and wanted.nano_cpus > before.nano_cpus and total.nano_cpus > most:
         yield f"{cores(total.nano_cpus)} CPU, and the quota is {cores(most)}"
     if (

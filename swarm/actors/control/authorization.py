@@ -15,14 +15,16 @@ from swarm.actors.control.lookup import find_service
 from swarm.actors.control.permissions import LOGGED_OUT, require_own
 from swarm.actors.control.refusals import refuse_requirements
 from swarm.model.changes import Change, Create, Delete, Group, Kind, Update
+from swarm.model.copies import CopyRule
 from swarm.model.ids import NodeId, ServiceId
-from swarm.model.objects import ClusterFile, Revision, Service, name_key
+from swarm.model.objects import ClusterFile, Revision, Service, Volume, name_key
 from swarm.model.people import MARK, Access, Person, owns
 from swarm.model.specs import ServiceSpec, TaskSpec
 from swarm.model.store.view import StoreView
 from swarm.model.versions import ACCESS_CONTROL
-from swarm.plan.access.revisions import choose_confinement, find_refusals, find_root_access, has_same_image
-from swarm.plan.images.access import find_image_refusal
+from swarm.plan.access.requirements import describe_image_refusal
+from swarm.plan.access.revisions import choose_confinement, find_refusals, find_root_access
+from swarm.plan.access.volumes import find_linked_foreign_volume, find_newly_replicated_volume
 from swarm.plan.quotas import describe_excess, find_unstated_resources
 from swarm.runtime.errors import ErrorCode, SwarmError
 
@@ -44,7 +46,7 @@ def authorize_changes(view: StoreView, group: Group, author: NodeId) -> Group:
     if person is not None and person.access is not Access.ADMIN:
         _check_objects(view, person, group)
         for revision in revisions:
-            _check_revision(view, person, revision.spec, _find_current_spec(view, revision.service_id))
+            _check_revision(view, person, revision)
     specs = {revision.service_id: _confine(view, person, revision) for revision in revisions}
 
     def replace_spec(change: Change) -> Change:
@@ -78,6 +80,8 @@ def _check_objects(view: StoreView, person: Person, group: Group) -> None:
                 _check_new_content(view, person, change.object)
         elif isinstance(change, Create | Update) and isinstance(change.object, Service):
             require_own(person, change.object.spec.name)
+        elif isinstance(change, Create | Update) and isinstance(change.object, Volume):
+            _check_replication(view, person, change.object)
         elif isinstance(change, Delete) and change.kind is Kind.SERVICE:
             require_own(person, find_service(view, change.id).spec.name)
 
@@ -101,12 +105,29 @@ def _check_new_content(view: StoreView, person: Person, file: ClusterFile) -> No
         refuse_requirements(person, find_root_access(view, person, service.spec), f"{action} {name} uses it and has")
 
 
-def _check_revision(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> None:
+def _check_replication(view: StoreView, person: Person, volume: Volume) -> None:
+    stored = view.volumes.named(volume.name)
+    if volume.copies.rule != (CopyRule() if stored is None else stored.copies.rule):
+        _refuse_replication(person, find_linked_foreign_volume(view, person, [volume.name]))
+
+
+def _refuse_replication(person: Person, foreign: str) -> None:
+    if foreign:
+        text = (
+            f"{person.name} may not make this change: it would change the copies of volume {foreign} of another stack"
+        )
+        raise SwarmError(
+            ErrorCode.DENIED, text, {"hint": "volumes that one service mounts share their rules; ask an admin"}
+        )
+
+
+def _check_revision(view: StoreView, person: Person, revision: Revision) -> None:
+    spec, former = revision.spec, _find_current_spec(view, revision.service_id)
     refuse_requirements(person, find_refusals(view, person, spec, former), service=spec.name)
-    may_keep_image = person.has_power or (former is not None and has_same_image(spec, former))
-    if not may_keep_image and (refusal := find_image_refusal(view, spec, person.stacks)):
+    if refusal := describe_image_refusal(view, person, spec, former):
         hint = f"an admin can set it with swarm svc update {spec.name} --image, and later deploys may keep it"
         raise SwarmError(ErrorCode.DENIED, f"{person.name} may not use --image: {refusal}", {"hint": hint})
+    _refuse_replication(person, find_newly_replicated_volume(view, person, revision.service_id, spec, former))
     _check_quota(view, person, spec, former)
 
 

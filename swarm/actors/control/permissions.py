@@ -37,7 +37,12 @@ from swarm.model.rules.limits import length_problems
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
-from swarm.plan.access.requirements import describe_surroundings, drop_permitted, find_new_requirements
+from swarm.plan.access.requirements import (
+    describe_surroundings,
+    drop_permitted,
+    find_new_requirements,
+    list_running_specs,
+)
 from swarm.plan.access.revisions import find_root_access
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
@@ -195,8 +200,7 @@ def _check_exec(view: StoreView, person: Person, message: programs.RunProgram) -
         service = found
     name = service.spec.name
     require_own(person, name, "run programs in")
-    running = {task.revision: task for task in view.tasks_of_service(service.id) if not task.status.state.is_terminal}
-    for spec in (service.spec, *filter(None, map(view.spec_of, running.values()))):
+    for spec in list_running_specs(view, service):
         refuse_requirements(person, find_root_access(view, person, spec), f"run programs in {name}, whose tasks have")
         if revoked := find_new_requirements(view, person, spec, service.spec):
             text = f"{person.name} may not run programs in {name} while its old tasks still have {revoked[0].option}"

@@ -119,6 +119,22 @@ def _check_metric(metric: ScaleMetric, source: str, surroundings: Surroundings) 
         )
 
 
+def _check_resource(resource: GenericResource, kind: str, surroundings: Surroundings) -> Iterator[Requirement]:
+    """NVIDIA's runtime gives a container the GPUs that its DOCKER_RESOURCE_ variables name."""
+    if "gpu" in kind.lower():
+        yield Requirement("--generic-resource", f"--generic-resource {brief(kind)}", Privilege.GPUS, detail=resource)
+
+
+def _check_csi_options(
+    spec: DriverVolumeSpec, options: Mapping[str, str], facts: Surroundings
+) -> Iterator[Requirement]:
+    for key, value in options.items():
+        if key.lower() not in values.CSI_OPTIONS or (
+            key.lower().endswith("fstype") and value not in values.CSI_FILE_SYSTEMS
+        ):
+            yield Requirement("--opt", f"--opt {brief(key)}", Privilege.STORAGE)
+
+
 def _check_process(
     process: ProcessSpec | GenericSpec, value: object, surroundings: Surroundings
 ) -> Iterator[Requirement]:
@@ -243,9 +259,8 @@ SPEC_VERDICTS: Mapping[type, Mapping[str, Verdict]] = {
     ScaleMetric: {"source": Verdict(VerdictKind.LISTED_VALUES, _check_metric), **allow_fields("measure target")},
     ResourceRequirements: {"limits": NESTED, "reservations": NESTED, **allow_fields("pids_limit swap_bytes")},
     Resources: {"generic": NESTED, **allow_fields("nano_cpus memory_bytes")},
-    # NVIDIA's runtime gives a container the GPUs that its DOCKER_RESOURCE_ variables name.
     GenericResource: {
-        "kind": allow_values("--generic-resource", lambda kind: "gpu" not in kind.lower(), Privilege.GPUS),
+        "kind": Verdict(VerdictKind.LISTED_VALUES, _check_resource),
         **allow_fields("amount items"),
     },
     HealthCheck: allow_fields("test interval_s timeout_s retries start_period_s start_interval_s"),
@@ -268,7 +283,7 @@ SPEC_VERDICTS: Mapping[type, Mapping[str, Verdict]] = {
         "group": require_own_names("--group", "volume group"),
         "secrets": require_own_names("--secret", "secret"),
         "labels": LABELS,
-        "options": allow_values("--opt", lambda key: key.lower() in values.CSI_OPTIONS, Privilege.STORAGE),
+        "options": Verdict(VerdictKind.LISTED_VALUES, _check_csi_options),
         "file_system": allow_values("the file system", values.CSI_FILE_SYSTEMS.__contains__, Privilege.STORAGE),
         "mount_options": allow_values("the mount option", values.is_safe_disk_option, Privilege.STORAGE),
         "handle": require_privilege("--handle", Privilege.STORAGE),

@@ -11,9 +11,11 @@ from swarm.model.access.privileges import Requirement, subtract_granted
 from swarm.model.access.table import SIDECAR_OPTION, SPECS
 from swarm.model.access.verdicts import Surroundings
 from swarm.model.addresses.subnets import POOLS, ROOMY_PREFIX
+from swarm.model.objects import Service
 from swarm.model.people import Access, Person, owns
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.store.view import StoreView
+from swarm.plan.images.access import find_image_refusal
 
 
 def describe_surroundings(view: StoreView, person: Person, service: ServiceSpec | None = None) -> Surroundings:
@@ -83,17 +85,33 @@ def drop_permitted(person: Person, requirements: Iterable[Requirement]) -> list[
 
 
 def _inherit_privileges(view: StoreView, spec: ServiceSpec) -> Iterator[Requirement]:
-    """Return the root-equivalent privileges of the services whose network namespace a sidecar shares."""
-    seen = {spec.name.casefold()}
-    while isinstance(spec.task.runtime, ContainerSpec) and (name := spec.task.runtime.isolation.companion):
-        service = view.service_named(name)
-        if service is None or name.casefold() in seen:
-            return
-        seen.add(name.casefold())
-        spec = service.spec
-        for one in SPECS.find_requirements(spec.task, Surroundings(spec)):
-            if one.is_root_equivalent:
-                yield evolve(one, option=SIDECAR_OPTION, text=f"the network of {spec.name}, which has {one.text}")
+    """Return the root-equivalent privileges of the services whose network namespace a sidecar shares.
+
+    The sidecar joins whichever task runs in its slot, so older revisions count while they have tasks.
+    """
+    seen, pending = {spec.name.casefold()}, [spec]
+    while pending:
+        name = get_sidecar_target(pending.pop()).casefold()
+        service = view.service_named(name) if name and name not in seen else None
+        if service is None:
+            continue
+        seen.add(name)
+        for target in list_running_specs(view, service):
+            pending.append(target)
+            for one in SPECS.find_requirements(target.task, Surroundings(target)):
+                if one.is_root_equivalent:
+                    yield evolve(one, option=SIDECAR_OPTION, text=f"the network of {target.name}, which has {one.text}")
+
+
+def get_sidecar_target(spec: ServiceSpec) -> str:
+    """Return the name of the service whose network namespace the tasks share, or an empty string."""
+    return spec.task.runtime.isolation.companion if isinstance(spec.task.runtime, ContainerSpec) else ""
+
+
+def list_running_specs(view: StoreView, service: Service) -> list[ServiceSpec]:
+    """Return the service's spec, and those of its tasks that have not ended."""
+    running = {task.revision: task for task in view.tasks_of_service(service.id) if not task.status.state.is_terminal}
+    return [service.spec, *filter(None, map(view.spec_of, running.values()))]
 
 
 def find_new_requirements(
@@ -104,13 +122,27 @@ def find_new_requirements(
     return subtract_granted(required, find_requirements(view, person, former) if former and required else ())
 
 
-def find_revoked_requirement(view: StoreView, current: ServiceSpec, earlier: ServiceSpec) -> Requirement | None:
-    """Return something that a return to `earlier` would give back to a deployer who owns the service, or None.
+def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceSpec) -> str:
+    """Return an option with which a return to `earlier` would give something back to a deployer, or an empty string.
 
     A deployer can make any update of their service fail, so an automatic rollback needs the same check as a manual one.
     """
     for person in () if view.cluster is None else view.cluster.people:
         if person.access is Access.DEPLOYER and owns(person, current.name):
             for requirement in find_new_requirements(view, person, earlier, current):
-                return requirement
-    return None
+                return requirement.option
+            if describe_image_refusal(view, person, earlier, current):
+                return "--image"
+    return ""
+
+
+def describe_image_refusal(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> str:
+    """Return why the user may not change to the image of `spec`, or an empty string."""
+    may_keep = person.has_power or (former is not None and has_same_image(spec, former))
+    return "" if may_keep else find_image_refusal(view, spec, person.stacks)
+
+
+def has_same_image(spec: ServiceSpec, former: ServiceSpec) -> bool:
+    """Return whether both specs run a container from the same image reference."""
+    new, old = spec.task.runtime, former.task.runtime
+    return isinstance(new, ContainerSpec) and isinstance(old, ContainerSpec) and new.image == old.image

@@ -10,13 +10,19 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.access.privileges import Privilege, Requirement
-from swarm.model.access.table import MOUNT_OPTION
+from swarm.model.access.privileges import ROOT_EQUIVALENT, Privilege, Requirement
+from swarm.model.access.table import MOUNT_OPTION, find_privileges
 from swarm.model.people import Access, Person, find_owning_stack
 from swarm.model.specs import Confinement, ContainerSpec, Measure, ServiceSpec
 from swarm.model.spelling import canonical
 from swarm.model.store.view import StoreView
-from swarm.plan.access.requirements import drop_permitted, find_new_requirements, find_requirements
+from swarm.plan.access.requirements import (
+    drop_permitted,
+    find_new_requirements,
+    find_requirements,
+    get_sidecar_target,
+    has_same_image,
+)
 
 
 def find_refusals(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> list[Requirement]:
@@ -78,20 +84,17 @@ def choose_confinement(
         base = inherited
     required = find_requirements(view, Person("", Access.DEPLOYER, base.stacks), spec)
     granted = {one.privilege for one in required if one.privilege is not None}
+    if former is not None and former.confinement is not None and get_sidecar_target(spec) == get_sidecar_target(former):
+        # What a sidecar's target has gained since was never granted to the sidecar, so the node must go on refusing it.
+        granted &= {*find_privileges(spec), *former.confinement.granted, *(granted - ROOT_EQUIVALENT)}
     if any(one.privilege is None and one.option == MOUNT_OPTION for one in required):
         granted.add(Privilege.FOREIGN_VOLUMES)
     if former is not None and _is_image_granted(spec, former, by_admin=not is_restricted):
         granted.add(Privilege.CHOSEN_IMAGE)
-    return evolve(base, granted=tuple(sorted(privilege.value for privilege in granted)))
+    return evolve(base, granted=tuple(sorted(map(str, granted))))
 
 
 def _is_image_granted(spec: ServiceSpec, former: ServiceSpec, *, by_admin: bool) -> bool:
     if not has_same_image(spec, former):
         return by_admin
     return former.confinement is None or Privilege.CHOSEN_IMAGE in former.confinement.granted
-
-
-def has_same_image(spec: ServiceSpec, former: ServiceSpec) -> bool:
-    """Return whether both specs run a container from the same image reference."""
-    new, old = spec.task.runtime, former.task.runtime
-    return isinstance(new, ContainerSpec) and isinstance(old, ContainerSpec) and new.image == old.image

@@ -23,7 +23,7 @@ from swarm.model.reasons import ReasonCode
 from swarm.model.specs import UpdateConfig
 from swarm.model.states import HALTED, UNDER_WAY, FailureAction, Origin, TaskState, UpdateOrder, UpdateState
 from swarm.model.store.references import missing
-from swarm.plan.access.requirements import find_revoked_requirement
+from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.services.automatic_failover import describe_conflict, find_newly_unprotected_volume
 from swarm.plan.services.context import ServiceContext, because, short
 from swarm.plan.services.keys import SlotId
@@ -237,10 +237,8 @@ def _react(ctx: ServiceContext, status: UpdateStatus, culprit: Task, action: Fai
             ctx.view, ctx.service.id, as_scaled_since(ctx.view, ctx.service, target)
         ):
             what += f"; cannot roll back to revision {target.number}: {describe_conflict(target.spec, volume)}"
-        elif revoked := find_revoked_requirement(ctx.view, ctx.service.spec, target.spec):
-            what += (
-                f"; only an admin may roll back to revision {target.number}, because it would restore {revoked.option}"
-            )
+        elif revoked := find_revoked_option(ctx.view, ctx.service.spec, target.spec):
+            what += f"; only an admin may roll back to revision {target.number}, because it would restore {revoked}"
         else:
             return _roll_back(ctx, target, what)
     paused = evolve(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from swarm.model.ids import Slot
 from swarm.model.mounts import volume_names
@@ -12,13 +12,20 @@ from swarm.model.store.view import StoreView
 
 def group_of(view: StoreView, volume: Volume) -> tuple[Volume, ...]:
     """The volumes that have to be of one moment with this one, which is among them. By name."""
-    names, new = {volume.name}, [volume.name]
+    names = find_colocated_names(view, [volume.name])
+    stored = [view.volumes.named(name) for name in sorted(names)]
+    return tuple([one for one in stored if one is not None and (not one.is_unlisted or one.name == volume.name)])
+
+
+def find_colocated_names(view: StoreView, start: Iterable[str]) -> set[str]:
+    """Return these volume names, and all others that a task mounts together with one of the result."""
+    names = set(start)
+    new = sorted(names)
     while new:
         for _, found in _find_uses(view, new.pop()):
             new += found - names
             names |= found
-    stored = [view.volumes.named(name) for name in sorted(names)]
-    return tuple([one for one in stored if one is not None and (not one.is_unlisted or one.name == volume.name)])
+    return names
 
 
 def _find_uses(view: StoreView, name: str) -> Iterator[tuple[Service, frozenset[str]]]:

@@ -8,6 +8,7 @@ from attrs import evolve
 from swarm.actors.control.authorization import authorize_changes
 from swarm.actors.control.permissions import permit
 from swarm.actors.control.services import writes
+from swarm.actors.control.volume_requests import set_copies
 from swarm.executors.programs import Program
 from swarm.model.ids import RevisionNumber
 from swarm.model.labels import STACK_LABEL
@@ -17,6 +18,8 @@ from swarm.model.specs import (
     Confinement,
     DriverVolumeSpec,
     FileUse,
+    GenericResource,
+    HeldImage,
     Isolation,
     LogDriver,
     Measure,
@@ -27,17 +30,21 @@ from swarm.model.specs import (
     ProcessSpec,
     Replicated,
     ReplicatedJob,
+    ResourceRequirements,
+    Resources,
     ScaleMetric,
     ServiceSpec,
     TaskSpec,
 )
-from swarm.model.states import FileKind, NetworkMode, Role
+from swarm.model.states import FileKind, NetworkMode, Role, TaskState
+from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.doctor.access_findings import find_excess_privileges
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.driver_volumes import CreateDriverVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.programs import RunProgram
 from swarm.wire.messages.secrets import CreateFile
+from swarm.wire.messages.volumes import SetCopies
 from tests.actors.control.deployers import ADMIN, ANNA, BIND, DEPLOYER, Cluster, build
 from tests.actors.control.world import NOW
 
@@ -186,6 +193,58 @@ def test_sidecar_inherits_the_privileges_of_its_target(cluster):
     refuse(permit, cluster.store, ANNA, RunProgram("shop_middle", Program(("sh",)), ""))
 
 
+@pytest.mark.parametrize("author", [DEPLOYER, ADMIN])
+def test_scaling_a_sidecar_does_not_grant_what_its_target_has_gained(cluster, author):
+    sidecar = build("shop_side", isolation=Isolation(network_of="service:shop_agent"))
+    cluster.deploy(DEPLOYER, sidecar)
+    cluster.deploy(ADMIN, build("shop_agent", network=NetworkMode.HOST))
+    cluster.deploy(author, evolve(sidecar, mode=Replicated(2)))
+    assert cluster.get_spec("shop_side").confinement == SHOP
+
+
+def test_sidecar_cannot_join_an_old_task_with_privileges(cluster):
+    cluster.deploy(ADMIN, build(mounts=(BIND,)))
+    task = cluster.task(cluster.store.service_named("shop_web").id, 1)
+    cluster.deploy(DEPLOYER, build())
+    sidecar = build("shop_side", isolation=Isolation(network_of="service:shop_web"))
+    refuse(cluster.deploy, DEPLOYER, sidecar)
+    cluster.status(task, TaskState.SHUTDOWN)
+    cluster.deploy(DEPLOYER, sidecar)
+
+
+def test_replication_rule_cannot_reach_another_stacks_volume(cluster):
+    def set_rule(name):
+        group = set_copies(cluster.store, SetCopies(name, 1, 10.0, may_create=True), NOW)
+        cluster.apply(authorize_changes(cluster.store, group, DEPLOYER))
+
+    granted, own = Mount("/b", "blog_db", read_only=True), Mount("/d", "shop_data")
+    cluster.deploy(ADMIN, build(mounts=(granted,)))
+    cluster.deploy(DEPLOYER, build(mounts=(granted, own)))
+    assert "blog_db" in refuse(set_rule, "shop_data")
+    set_rule("shop_more")
+    assert "blog_db" in refuse(cluster.deploy, DEPLOYER, build("shop_other", mounts=(own, Mount("/m", "shop_more"))))
+    cluster.deploy(DEPLOYER, build("shop_other", mounts=(Mount("/m", "shop_more"),)))
+
+
+def test_granted_gpus_cannot_be_multiplied(cluster):
+    def reserve(amount):
+        return build(
+            task={"resources": ResourceRequirements(reservations=Resources(generic=(GenericResource("gpu", amount),)))}
+        )
+
+    cluster.deploy(ADMIN, reserve(1))
+    refuse(cluster.deploy, DEPLOYER, reserve(8))
+
+
+def test_rollback_does_not_restore_another_stacks_image(cluster):
+    held = HeldImage("sha256:" + "a" * 64, "blog-app:latest", 1)
+    cluster.node("w1", description=NodeDescription(hostname="w1", images=(held,)))
+    for spec in (build("blog_web"), build(image="blog-app"), build()):
+        cluster.deploy(ADMIN, spec)
+    assert "blog" in refuse(cluster.roll_back, DEPLOYER)
+    assert find_revoked_option(cluster.store, build(), build(image="blog-app")) == "--image"
+
+
 @pytest.mark.parametrize("to", [None, RevisionNumber(1)])
 @pytest.mark.parametrize("former", [build(isolation=Isolation(privileged=True)), build(task=BLOG_NETWORK)])
 def test_rollback_does_not_restore_what_an_admin_removed(cluster, former, to):
@@ -233,6 +292,7 @@ def test_host_port_of_another_stack_is_refused(cluster):
         CreateNetwork("shop_lan", labels={STACK_LABEL: "blog"}),
         CreateFile(FileKind.CONFIG, "shop_c", b"", {STACK_LABEL: "blog"}),
         CreateDriverVolume(DriverVolumeSpec("shop_v", "nfs", options={"share": "/blog"})),
+        CreateDriverVolume(DriverVolumeSpec("shop_v", "disk", options={"fsType": "nfs"})),
         CreateDriverVolume(DriverVolumeSpec("shop_v", "disk", mount_options=("bind",))),
     ],
 )

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from swarm.actors.control.people import describe_overlaps, describe_user, written
 from swarm.commands.people import describe_quota, parse_quota
-from swarm.model.changes import Update
+from swarm.model.changes import Advance, Delete, Kind, Update
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import UpdateStatus
 from swarm.model.people import Access, Person, Quota
@@ -124,3 +124,23 @@ def test_overlapping_stacks_cause_a_warning():
     assert warn("shop_blog") == ["stack shop_blog is part of stack shop of anna, whose deployers may change it too"]
     assert warn("blog") == ["stack blog includes stack blog_old, so bob may change that too"]
     assert warn("shop") == warn("shopping") == []
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("grace_s", [10, 1e7])
+def test_task_that_is_slow_to_stop_keeps_its_share(is_removed, grace_s):
+    cluster = with_quota("tasks=1")
+    cluster.deploy(DEPLOYER, build(stop_grace_s=grace_s))
+    id = cluster.store.service_named("shop_web").id
+    task = cluster.task(id, 1)
+    cluster.status(task, TaskState.RUNNING)
+    if is_removed:
+        cluster.apply((Delete(Kind.SERVICE, id),))
+    else:
+        cluster.deploy(DEPLOYER, build(stop_grace_s=grace_s, service={"mode": Replicated(0)}))
+        cluster.apply((Advance(task, desired=TaskState.REMOVE),))
+    if grace_s > 60:
+        with pytest.raises(SwarmError, match="2 tasks"):
+            cluster.deploy(DEPLOYER, build())
+        cluster.status(task, TaskState.SHUTDOWN)
+    cluster.deploy(DEPLOYER, build())
