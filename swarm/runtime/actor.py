@@ -16,7 +16,7 @@ from attrs import frozen
 
 from swarm.runtime.cell import Call, Cell
 from swarm.runtime.context import InJob, answering, asker
-from swarm.runtime.errors import SwarmError
+from swarm.runtime.errors import SwarmError, unwrapping_refusals
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Handler, Message, Request, Subscribe, shape_of
 from swarm.runtime.ref import HERE, INFINITY, NO_CHAIN, Caller, Ref
@@ -294,7 +294,8 @@ async def _answer(
 ) -> None:
     answering.set((trio.lowlevel.current_task(), caller))
     try:
-        value = await function(*args)
+        with unwrapping_refusals():
+            value = await function(*args)
     except SwarmError as refusal:
         later.fail(refusal)
     else:

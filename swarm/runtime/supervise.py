@@ -18,7 +18,15 @@ from attrs import define, field, frozen
 from swarm.runtime.actor import Actor
 from swarm.runtime.cell import Call, Cell
 from swarm.runtime.context import InTurn, asker
-from swarm.runtime.errors import ActorCrashed, ActorFailed, AskTimeout, ErrorCode, ScopeEnded, SwarmError
+from swarm.runtime.errors import (
+    ActorCrashed,
+    ActorFailed,
+    AskTimeout,
+    ErrorCode,
+    ScopeEnded,
+    SwarmError,
+    unwrapping_refusals,
+)
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Shape
 from swarm.runtime.passes import is_spent, spend, wait_for_budget
@@ -256,7 +264,8 @@ class Supervisor:
 
     async def _rest(self, running: Awaitable[Any], message: Any, turn: Any) -> None:
         try:
-            result = await running
+            with unwrapping_refusals():
+                result = await running
         except SwarmError as refusal:
             self._refused(message, turn, refusal)
         else:

@@ -20,7 +20,7 @@ from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NUMBER
 from swarm.http.routes import NOT_FOUND, Found, Route, Routes
 from swarm.http.values import Answer, HttpRequest, ReadBody, Refusal, Response, Takeover, json_of, refusal_response
 from swarm.ports.clock import Clock
-from swarm.runtime.errors import SwarmError
+from swarm.runtime.errors import SwarmError, unwrapping_refusals
 
 CLUSTER_PATHS = frozenset({"swarm", "nodes", "services", "tasks", "secrets", "configs"})
 """First parts of the paths that are never sent to the engine."""
@@ -146,6 +146,7 @@ class Front:
 async def _tried(found: Found) -> Answer:
     """The handler's answer, with the cluster's error as a status."""
     try:
-        return await found.handler(found.request)
+        with unwrapping_refusals():
+            return await found.handler(found.request)
     except SwarmError as error:
         return refusal_of(error)

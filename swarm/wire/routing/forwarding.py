@@ -10,7 +10,7 @@ import trio
 from attrs import evolve
 
 from swarm.ca.identity import PeerRole
-from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
+from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, find_refusal
 from swarm.wire.calls import Incoming
 from swarm.wire.mux.frames import OFFER, STREAM, caller_of
 from swarm.wire.registry import WireMessage
@@ -163,8 +163,8 @@ class _Guard:
         self._incoming.on_cancel(self._scope.cancel)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: Any) -> bool:
-        if isinstance(error, SwarmError):
-            self._incoming.fail(error)
+        if error is not None and (refusal := find_refusal(error)) is not None:
+            self._incoming.fail(refusal)
         elif isinstance(error, trio.BrokenResourceError) and self._incoming.done:
             pass
         elif isinstance(error, Exception):
