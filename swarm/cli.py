@@ -48,6 +48,7 @@ class Root(LazyGroup, ReportingGroup):
         "doctor": LazyCommand("watching", "Examine all nodes, and say what is wrong and what helps."),
         "ui": LazyCommand("watching", "Show the cluster live in the browser."),
         "events": LazyCommand("watching", "Show what changes in the cluster, by whom and why."),
+        "audit": LazyCommand("watching", "Show the audit log: changes, logins, exec, file copies and refusals."),
         "top": LazyCommand("watching", "Show the cluster live in the terminal."),
         "exec": LazyCommand("programs", "Run a program inside of a task, on whichever node that is."),
         "cp": LazyCommand("programs", "Copy files out of a task, or into one, on whichever node that is."),

@@ -130,7 +130,7 @@ def test_a_job_and_a_container_that_waits_have_all_that_clients_need() -> None:
 def test_a_limit_that_an_earlier_version_let_in_fails_no_list(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(world: World, docker: Docker) -> None:
         with monkeypatch.context() as earlier:
-            earlier.setattr(writes, "problems", lambda spec: [])
+            earlier.setattr(writes, "problems", lambda spec, former=None: [])
             container = ContainerSpec("busybox", ulimits=("nofile=1k", "core=unlimited", "A=1=1", "nproc=5"))
             await world.ask("m1", CreateService(ServiceSpec("u", TaskSpec(container))))
         (shown,) = await docker.get("/services")
