@@ -7,8 +7,6 @@ and shows (`views.py`). `requests.py` reads and commits.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 
 from attrs import evolve
@@ -20,7 +18,7 @@ from swarm.actors.control.driver_volumes import with_driver_volumes
 from swarm.actors.control.foresight import ForesightApi
 from swarm.actors.control.lookup import find_node, find_service, find_task
 from swarm.actors.control.nodes_api import NodesApi
-from swarm.actors.control.replies import restore_hidden, veil
+from swarm.actors.control.replies import restore_hidden
 from swarm.actors.control.requests import Read
 from swarm.actors.control.secrets.secret_requests import still_newest, with_versions
 from swarm.actors.control.services import writes
@@ -45,7 +43,6 @@ from swarm.plan.progress.counts import keeps_failing
 from swarm.plan.progress.preview import preview_slices
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.runtime.actor import on
-from swarm.runtime.errors import SwarmError
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import control as api
 from swarm.wire.messages import networks as networks_api
@@ -81,15 +78,6 @@ def find_user(view: StoreView, author: str) -> Person:
     return next((person for person in people if person.name == name), Person(name))
 
 
-@contextmanager
-def filter_errors(view: StoreView, author: str, request: object) -> Iterator[None]:
-    """Filter the block's error like a reply: one about a stored spec can name a secret that is hidden from the author."""
-    try:
-        yield
-    except SwarmError as error:
-        raise veil(find_user(view, author), request, error) from None
-
-
 def accept_request(
     view: StoreView, author: str, request: api.CreateService | api.UpdateService, former: Service | None = None
 ) -> tuple[ServiceSpec, tuple[str, ...]]:
@@ -100,8 +88,7 @@ def accept_request(
         restored = restore_hidden(find_user(view, author), asked, former.spec, history)
     elif get_login(asked) in (HIDDEN_LOGIN, SAME_LOGIN):  # the spec was copied from another service
         restored = replace_login(asked, "")
-    with filter_errors(view, author, request):
-        spec, warnings = accepted(view, restored, former)
+    spec, warnings = accepted(view, restored, former)
     return spec, (*warnings, LOGIN_DROPPED) if get_login(asked) and not get_login(restored) else warnings
 
 
@@ -167,10 +154,9 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
     def rollback_service(self, request: api.RollbackService, turn: Turn[api.ServiceWritten]) -> None:
 
         def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
-            with filter_errors(view, self._author(turn), request):
-                id, group = writes.rollback_service(
-                    view, request.who, request.to_revision, self._author(turn), self._clock.now(), request.message
-                )
+            id, group = writes.rollback_service(
+                view, request.who, request.to_revision, self._author(turn), self._clock.now(), request.message
+            )
             return group, lambda after: api.ServiceWritten(find_service(after, id))
 
         self._write(turn, decide)

@@ -45,9 +45,12 @@ class OnBehalf:
         actor, veil = await self._admitted(request)
         if isinstance(actor, LocalRef):
             tag = declaration(request).tag
-            answer = await self.router.audit.run(
-                self.caller, tag, request, lambda caller: actor.ask(request, timeout_s=timeout_s, caller=caller)
-            )
+            try:
+                answer = await self.router.audit.run(
+                    self.caller, tag, request, lambda caller: actor.ask(request, timeout_s=timeout_s, caller=caller)
+                )
+            except SwarmError as error:
+                raise veil(error) from None
             filtered: R = veil(answer)
             return filtered
         return await actor.ask(request, timeout_s=timeout_s)

@@ -48,7 +48,7 @@ class Arrival:
     message: Any = None
     """The decoded body, for an actor of this node."""
     veil: Callable[[Any], Any] = as_it_is
-    """Takes out of an answer what the sender may not see."""
+    """Removes what the sender may not see from a reply or an error."""
     audited_caller: Caller | None = None
     """The caller as the audit trail has prepared it."""
 
@@ -134,7 +134,7 @@ class LocalDelivery:
         elif arrival.may_move and error.code is ErrorCode.NOT_LEADER and not incoming.done:
             self._forward(arrival)
         else:
-            incoming.fail(for_peer(error, begun=call.begun))
+            incoming.fail(arrival.veil(for_peer(error, begun=call.begun)))
 
     async def _serve_line(self, key: tuple[AnyLink, LocalRef]) -> None:
         """Deliver tells that found the mailbox full, in order with the link's later messages to the same actor."""
@@ -207,7 +207,7 @@ class Outflow(Generic[T]):
         if not self._has_items and not self._incoming.done:  # a stream that breaks later was not refused
             self._audit.end(self._arrival.caller, self._arrival.declared.tag, self._arrival.message, error)
         self._end()
-        self._incoming.fail(error)
+        self._incoming.fail(self._arrival.veil(error))
 
     def on_close(self, callback: Callable[[], None]) -> None:
         if not self._ended:
