@@ -176,6 +176,8 @@ def message_version(message: object) -> int:
         return _settings_version(settings)
     if isinstance(spec, DriverVolumeSpec):
         return DRIVER_VOLUMES
+    if getattr(message, "quota", None):  # of a user
+        return ACCESS_CONTROL
     if getattr(message, "template", None) or getattr(message, "driver", None):  # of a secret or config
         return max(FILE_TEMPLATES, SECRET_DRIVERS)
     if getattr(message, "is_encrypted", False):

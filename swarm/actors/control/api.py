@@ -7,10 +7,15 @@ and shows (`views.py`). `requests.py` reads and commits.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
+from typing import TypeVar
 
+import trio
 from attrs import evolve
 
+from swarm.actors.context import ManagerContext
 from swarm.actors.control import network_requests, views
 from swarm.actors.control.authorization import authorize_changes
 from swarm.actors.control.cluster.cluster_api import ClusterApi
@@ -51,6 +56,8 @@ from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.overview import ClusterChanges, WatchCluster
 from swarm.wire.messages.programs import NoteProgram
 from swarm.wire.messages.runs import RunStarted, StartRun
+
+T = TypeVar("T")
 
 LOGIN_DROPPED = (
     "the service has no registry login now: a stored login is only sent to the registry that it was set for; "
@@ -94,6 +101,21 @@ def accept_request(
 
 class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
     """Serves `swarm/wire/messages/control.py`."""
+
+    def __init__(self, manager: ManagerContext) -> None:
+        super().__init__(manager)
+        self._quota_lock = trio.Lock()
+
+    async def _commit_newest(
+        self, decide: Callable[[StoreView], Awaitable[tuple[Group, T]]], author: NodeId | None
+    ) -> T:
+        """Commit the writes of users with a quota one at a time.
+
+        The store detects conflicts by object, so two new services could each fit the quota and exceed it together.
+        """
+        has_quota = author is not None and find_user(self._local(), author).quota is not None
+        async with self._quota_lock if has_quota else nullcontext():
+            return await super()._commit_newest(decide, author)
 
     # --- services --------------------------------------------------------------------------------------------------
     @on(api.CreateService)
