@@ -25,7 +25,7 @@ from swarm.actors.control.lookup import find_service, find_task
 from swarm.actors.exec.messages import OfferInput
 from swarm.actors.exec.running import run_here
 from swarm.actors.store.messages import ReadBarrier
-from swarm.ca.identity import PeerRole
+from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.base import ExecutorError
 from swarm.executors.programs import Copy, Program
 from swarm.model.ids import NodeId
@@ -124,7 +124,7 @@ class Exec(Actor):
     # --- the way to a task -------------------------------------------------------------------------------------------
     async def _run(self, request: RunProgram, caller: Caller, sink: Sink[ProgramOutput]) -> None:
         manager = self._find_manager()
-        task = await self._own_task(request.who) if manager is None else await self._task(manager, request.who)
+        task = await self._own_task(request.who) if manager is None else await self._find_task(manager, request, caller)
         if manager is not None:
             self._note(task, request.wanted, caller)
         inbox = request.inbox if caller.role == PeerRole.LOCAL.value else ""
@@ -176,13 +176,19 @@ class Exec(Actor):
             yield from manager.managers("exec")
 
     # --- which task --------------------------------------------------------------------------------------------------
-    async def _task(self, manager: ManagerContext, who: str) -> Task:
+    async def _find_task(self, manager: ManagerContext, request: RunProgram, caller: Caller) -> Task:
         view = manager.view()
         try:
             view = await manager.store.ask(ReadBarrier(), timeout_s=NEWEST_S)
         except SwarmError as error:
             log.info("a program runs by this manager's own state: %s", error.text)
-        return task_named(view, who, self._node.node_id)
+        task = task_named(view, request.who, self._node.node_id)
+        # The gate judged an older view, in which the name may have meant another task, or one with fewer privileges.
+        if caller.role == PeerRole.PERSON.value:
+            self._node.router.people.admit(
+                Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id), evolve(request, who=task.id)
+            )
+        return task
 
     async def _own_task(self, who: str) -> Task:
         """A task of this worker."""
