@@ -17,6 +17,7 @@ from swarm.model.objects import NEVER, ClusterFile, Network, Node, Service, Task
 from swarm.model.quote import brief
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
+from swarm.plan.progress.counts import ServiceCounts, service_counts
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
@@ -53,6 +54,10 @@ class ObjectIndex:
         """A service. Raises NOT_FOUND, or INVALID for an ambiguous beginning of an id."""
         found = self.view.service(ServiceId(who)) or self.view.service_named(who)
         return found or self._by_prefix(Kind.SERVICE, who, lambda id: self.view.service(ServiceId(id)))
+
+    def count_tasks(self, service: Service) -> ServiceCounts:
+        """Return the numbers of running, desired and completed tasks."""
+        return service_counts(self.view, service)
 
     def node(self, who: str) -> Node:
         found = self.view.node(NodeId(who))

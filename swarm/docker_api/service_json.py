@@ -15,8 +15,6 @@ from swarm.model.addresses.subnets import virtual_address
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.specs import GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec, UpdateConfig
 from swarm.model.states import UpdateState
-from swarm.model.store.view import StoreView
-from swarm.plan.progress.counts import service_counts
 from swarm.plan.services.revise import is_job
 
 KEPT_MAX = 20_000
@@ -48,7 +46,7 @@ class Texts:
             _keep(self._services, service.id, kept)
         if not with_status:
             return kept[1]
-        return b'%b,"ServiceStatus":%b}' % (kept[1][:-1], compact(_status(directory.view, service)))
+        return b'%b,"ServiceStatus":%b}' % (kept[1][:-1], compact(_status(directory, service)))
 
     def template(self, directory: ObjectIndex, revision: Revision) -> bytes:
         """The spec that the tasks of a revision show."""
@@ -145,10 +143,10 @@ def _update_status(status: UpdateStatus) -> dict[str, Any]:
     return {**shown, "Message": status.message}
 
 
-def _status(view: StoreView, service: Service) -> dict[str, int]:
+def _status(directory: ObjectIndex, service: Service) -> dict[str, int]:
     """The numbers of tasks. For a job, Docker shows its concurrency as the wanted number, even after completion. Only jobs
     have completed tasks there."""
-    counts, mode = service_counts(view, service), service.spec.mode
+    counts, mode = directory.count_tasks(service), service.spec.mode
     desired = mode.max_concurrent if isinstance(mode, ReplicatedJob) else counts.desired
     completed = counts.completed if isinstance(mode, ReplicatedJob | GlobalJob) else 0
     return {"RunningTasks": counts.running, "DesiredTasks": desired, "CompletedTasks": completed}

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 from operator import is_
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
 from attrs import evolve
@@ -31,6 +31,8 @@ from swarm.wire.messages.control import CreateService, ServiceWritten, UpdateSer
 from swarm.wire.messages.driver_volumes import CreateDriverVolume
 from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.secrets import ListFiles
+
+T = TypeVar("T")
 
 PUBLIC_NAMES = frozenset({"service", "stack", "node", "task", "network", "volume", "config"})
 """The kinds of `GetNames` that every user sees in full. Of any other kind, users see only their stacks' names."""
@@ -55,6 +57,12 @@ def veil(person: Person, message: Any, answer: Any) -> Any:
     visible = _filter_value(reader, answer)
     if isinstance(message, UpdateService) and message.plan_only:
         return _confirm_login(message, answer, visible)
+    return visible
+
+
+def filter_object(person: Person, value: T) -> T:
+    """Return the part of a model object, or of a tuple of them, that a viewer or deployer may see."""
+    visible: T = _filter_value(Reader(person), value)
     return visible
 
 

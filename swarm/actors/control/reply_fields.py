@@ -24,6 +24,7 @@ from swarm.model.copies import Copies, Copy, CopyRound, CopyRule, LostData, Reco
 from swarm.model.driver_volumes import Claim, DriverCall, DriverTrouble, DriverVolume, VolumeOwner
 from swarm.model.hidden import HIDDEN, HIDDEN_LOGIN
 from swarm.model.objects import (
+    ClusterFile,
     ManagerStatus,
     Network,
     Node,
@@ -152,16 +153,16 @@ def _filter_urls(reader: Reader, urls: tuple[str, ...]) -> tuple[str, ...]:
 
 def _filter_events(reader: Reader, events: tuple[ClusterEvent, ...]) -> tuple[ClusterEvent, ...]:
     """Drop the events that the user may not see. `replies.py` then filters the fields of the others."""
-    person = reader.person
-    visible = [
-        event
-        for event in events
-        if event.subject in PUBLIC_SUBJECTS or (event.subject == Subject.SECRET and owns(person, event.name))
-    ]
+    visible = [event for event in events if is_visible_event(reader.person, event)]
     return events if len(visible) == len(events) else tuple(visible)
 
 
-def is_visible_file(person: Person, file: specs.FileUse | FileView) -> bool:
+def is_visible_event(person: Person, event: ClusterEvent) -> bool:
+    """Return whether the user may know of this event."""
+    return event.subject in PUBLIC_SUBJECTS or (event.subject == Subject.SECRET and owns(person, event.name))
+
+
+def is_visible_file(person: Person, file: specs.FileUse | FileView | ClusterFile) -> bool:
     """Return whether the user may know the name of this secret or config."""
     return file.kind is FileKind.CONFIG or owns(person, file.name)
 

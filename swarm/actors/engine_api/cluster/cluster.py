@@ -53,6 +53,8 @@ class ClusterClient:
     """Starts this node again as the only manager of a new cluster, with the present one's state."""
     person: OnBehalf | None = None
     """Who asks. None: whoever may open this node's socket, and has its rights."""
+    filter_view: Callable[[StoreView], StoreView] = lambda view: view
+    """Returns the part of a view that `person` may see."""
 
     @property
     def manager(self) -> ManagerContext:
@@ -73,8 +75,8 @@ class ClusterClient:
         return self.manager
 
     async def view(self) -> StoreView:
-        """A linearizable view: it has everything that was committed before this call."""
-        return await (await self._started()).store.ask(ReadBarrier(), timeout_s=TIMEOUT_S)
+        """A linearizable view: it has everything that was committed before this call, and that the client may see."""
+        return self.filter_view(await (await self._started()).store.ask(ReadBarrier(), timeout_s=TIMEOUT_S))
 
     async def ask(self, request: Request[R], timeout_s: float = TIMEOUT_S) -> R:
         """The answer to an operator's request, from the actor that the message is declared for.

@@ -14,6 +14,7 @@ import trio
 from swarm.actors.control.lookup import the_cluster
 from swarm.actors.engine_api.cluster.answers import KeptList, listed, switch, text_of
 from swarm.actors.engine_api.cluster.cluster import ClusterClient
+from swarm.actors.engine_api.cluster.visible import make_index
 from swarm.actors.unshown import shown
 from swarm.ca.identity import PeerRole
 from swarm.docker_api.cluster import cluster_json, tls_info
@@ -48,7 +49,7 @@ class Handlers:
         self._cluster = cluster
 
     async def _directory(self) -> ObjectIndex:
-        return ObjectIndex(await self._cluster.view())
+        return make_index(await self._cluster.view())
 
 
 class Reads(Handlers):

@@ -12,8 +12,11 @@ from collections.abc import Iterable
 
 from attrs import evolve
 
+from swarm.actors.control.groups import older_managers
+from swarm.actors.control.replies import restore_hidden
 from swarm.actors.engine_api.cluster.answers import read_version, with_body
 from swarm.actors.engine_api.cluster.reads import Handlers
+from swarm.actors.engine_api.cluster.visible import VisibleView
 from swarm.actors.engine_api.refusals import in_words_of_docker
 from swarm.docker_api.came import Came
 from swarm.docker_api.directory import ObjectIndex
@@ -24,6 +27,8 @@ from swarm.model.ids import Version
 from swarm.model.objects import Service
 from swarm.model.quote import brief
 from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.model.versions import ACCESS_CONTROL
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService, RemoveService, RollbackService, UpdateService
 
@@ -89,8 +94,16 @@ class ServiceWrites(Handlers):
             return Refusal(501, "renaming services is not supported")
         if type(spec.mode) is not type(service.spec.mode):
             return Refusal(501, "service mode change is not allowed")
-        login = _login(request) or _previous_login(directory, service, request.value("registryAuthFrom"))
-        written = await self._cluster.ask(UpdateService(service.id, service.version, _with_login(spec, login)))
+        # For a deployer, `spec` is based on the filtered spec, and the leader restores the hidden parts.
+        view: object = directory.view
+        stored = view.unfiltered if isinstance(view, VisibleView) else directory.view
+        spec = _with_login(spec, _login(request) or _previous_login(stored, service, request.value("registryAuthFrom")))
+        if isinstance(view, VisibleView) and not _leader_restores(stored):
+            former = stored.service(service.id)
+            assert former is not None, "it was found in the same view"
+            history = [revision.spec for revision in stored.revisions_of(service.id)]
+            spec = restore_hidden(view.user, spec, former.spec, history)
+        written = await self._cluster.ask(UpdateService(service.id, service.version, spec))
         return json_response({"Warnings": [*written.warnings] or None})
 
     async def remove(self, request: HttpRequest) -> Answer:
@@ -98,6 +111,14 @@ class ServiceWrites(Handlers):
         service = (await self._directory()).service(request.parameters["id"])
         await self._cluster.ask(RemoveService(service.id))
         return Response()
+
+
+def _leader_restores(view: StoreView) -> bool:
+    """Return whether every manager restores the hidden parts of an update. An older leader would erase them.
+
+    Restoring them here is only the fallback, because the leader's errors may quote any name that a request contains.
+    """
+    return not older_managers(view, ACCESS_CONTROL)
 
 
 def _check_version(directory: ObjectIndex, service: Service, version: Version) -> None:
@@ -128,13 +149,13 @@ def _login(request: HttpRequest) -> str:
     return "" if Came(login).is_empty else text
 
 
-def _previous_login(directory: ObjectIndex, service: Service, source: str) -> str:
+def _previous_login(view: StoreView, service: Service, source: str) -> str:
     """The credentials of the previous spec, if the client asked for them. Otherwise the present ones are kept."""
     if source not in ("", "spec", "previous-spec"):
         raise SwarmError(ErrorCode.INVALID, f"invalid registryAuthFrom {brief(source)}: write spec or previous-spec")
     if source != "previous-spec" or service.previous is None:
         return ""
-    revision = directory.view.revision(service.id, service.previous)
+    revision = view.revision(service.id, service.previous)
     runtime = None if revision is None else revision.spec.task.runtime
     return runtime.registry_auth if isinstance(runtime, ContainerSpec) else ""
 

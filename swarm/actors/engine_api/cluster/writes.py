@@ -262,8 +262,8 @@ class _FileWrites(Handlers):
         return Response()
 
     async def remove(self, request: HttpRequest) -> Answer:
-        view = await self._cluster.view()
-        file = ObjectIndex(view).file(self._kind, request.parameters["id"])
+        directory = await self._directory()
+        view, file = directory.view, directory.file(self._kind, request.parameters["id"])
         users = [
             service.spec.name
             for service in view.services()

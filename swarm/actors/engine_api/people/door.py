@@ -73,10 +73,12 @@ class DockerDoor(Actor):
         sink.close()
 
     def _front(self, caller: Caller) -> PersonsFront:
+        from swarm.actors.engine_api.cluster.visible import filter_view
         from swarm.actors.engine_api.people.front import PersonsFront
 
         peer = Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id)
-        cluster = evolve(self._api.cluster, person=OnBehalf(self._node.router, peer, caller.address))
+        person = OnBehalf(self._node.router, peer, caller.address)
+        cluster = evolve(self._api.cluster, person=person, filter_view=partial(filter_view, peer))
         front = Front(RecordingEngine(self._api.engine, cluster), self.job, self._node.clock)
         elsewhere = self._programs.elsewhere
         record = partial(record_engine_request, elsewhere, cluster)

@@ -7,23 +7,22 @@ All changes become the messages that `swarm` sends, in the person's name. What o
 
 from __future__ import annotations
 
-import json
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import aclosing
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 from urllib.parse import unquote
 
-from attrs import define, evolve, field, frozen
+from attrs import define, field, frozen
 
-from swarm.actors.control.permissions import permit, person_of, require_own
+from swarm.actors.control.permissions import permit, person_of
 from swarm.actors.engine_api.cluster.answers import is_on
 from swarm.actors.engine_api.cluster.cluster import ClusterClient
 from swarm.actors.engine_api.elsewhere import PROGRAMS_MAX, Elsewhere
-from swarm.actors.engine_api.engine import Got
+from swarm.actors.engine_api.engine import EngineBackend, Got
 from swarm.actors.engine_api.front import Front
+from swarm.actors.engine_api.people.inspection import filter_container, filter_exec
 from swarm.actors.engine_api.people.rights import Way, admit
-from swarm.actors.engine_api.people.seen import MARK, filter_container, is_seen_event, seen
 from swarm.actors.engine_api.rebuild import (
     BODY_BYTES_MAX,
     EXEC_CREATE,
@@ -40,7 +39,6 @@ from swarm.ca.identity import Peer
 from swarm.docker_api.containers import containers
 from swarm.docker_api.filters import read_filters
 from swarm.executors.programs import Copy, Program
-from swarm.http.client import BadAnswer, read
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_of, json_response
 from swarm.model.ids import Instant, TaskId
 from swarm.model.objects import Task
@@ -130,7 +128,7 @@ class PersonsFront:
             case Way.CONTAINERS:
                 return await self._containers(request)
             case Way.CLUSTER:
-                return await _seen(person, entry.pattern, await self.front.ask_cluster(request))
+                return await self.front.ask_cluster(request)  # its handlers read a filtered view
 
     async def _ask_own_engine(self, request: HttpRequest, pattern: str) -> Answer:
         """Answer a request about images or registries."""
@@ -140,7 +138,7 @@ class PersonsFront:
 
     async def _containers(self, request: HttpRequest) -> Answer:
         filters = read_filters(request.value("filters"), "id", "name", "label", "status")
-        cluster = self.programs.elsewhere.cluster
+        cluster = self.cluster
         with_ended = is_on(request, "all") or "status" in filters
         found = [*containers(await cluster.view(), filters, cluster.node.clock.now(), with_ended=with_ended)]
         limit = request.value("limit")
@@ -158,10 +156,7 @@ class PersonsFront:
             return await self._create_exec(request, pattern, task, view, person)
         rebuilt, engine = rebuild_request(request, pattern, task.status.handle), elsewhere.engine_of(task.node_id)
         if verb == "json":
-            got = await engine.ask("GET", await engine.target(rebuilt))
-            if not isinstance(got, Got) or got.status != 200:
-                return got.response if isinstance(got, Got) else got
-            return json_response(filter_container(person, view.spec_of(task), got.value))
+            return await _inspect(engine, rebuilt, partial(filter_container, person, view.spec_of(task)))
         if verb == "top":  # command lines may contain secrets
             permit(view, person, RunProgram(task.id, Program(("ps",)), ""))
         if verb == "archive":
@@ -196,6 +191,8 @@ class PersonsFront:
         if wanted is None or node_id is None:
             return Refusal(404, f"No such exec instance: {brief(exec_id)}")
         engine = elsewhere.engine_of(node_id)
+        if pattern == "/exec/{id}/json":
+            return await _inspect(engine, rebuild_request(request, pattern, exec_id), filter_exec)
         if pattern != "/exec/{id}/start":
             return await engine.forward(rebuild_request(request, pattern, exec_id))
         permit(view, person, wanted)  # the instance outlives the rights with which it was created
@@ -204,36 +201,16 @@ class PersonsFront:
         return await engine.forward(rebuilt, has_stdin=not fields.get("Detach"))
 
 
+async def _inspect(engine: EngineBackend, request: HttpRequest, filter_json: Callable[[Any], Any]) -> Answer:
+    """Return the visible part of the engine's description of an object."""
+    got = await engine.ask("GET", await engine.target(request))
+    if not isinstance(got, Got):
+        return got
+    return json_response(filter_json(got.value)) if got.status == 200 else got.response
+
+
 async def _read_fields(request: HttpRequest, known: Mapping[str, Parser]) -> dict[str, Any]:
     body = await request.body.read(BODY_BYTES_MAX)
     if isinstance(body, Refusal):
         raise SwarmError(ErrorCode.INVALID, body.text)
     return parse_fields(body, known)
-
-
-async def _seen(person: Person, pattern: str, answer: Answer) -> Answer:
-    """The cluster's answer without what this person may not see."""
-    if not isinstance(answer, Response) or answer.status != 200:
-        return answer
-    if pattern == "/events":
-        assert not isinstance(answer.body, bytes), "events are a stream"
-        return evolve(answer, body=_seen_events(person, answer.body))
-    if pattern not in ("/secrets", "/secrets/{id}", "/services", "/services/{id}", "/tasks", "/tasks/{id}"):
-        return answer
-    try:
-        body = await read(answer)
-    except BadAnswer as error:
-        return Refusal(413, f"{error}; ask for less with filters")
-    if pattern == "/secrets/{id}":
-        require_own(person, json.loads(body)["Spec"]["Name"])
-    if pattern != "/secrets" and MARK not in body:
-        return evolve(answer, body=body)
-    return json_response(seen(person, pattern, json.loads(body)))
-
-
-async def _seen_events(person: Person, parts: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
-    """Each part has whole lines."""
-    async with aclosing(parts):
-        async for part in parts:
-            lines = part.splitlines(keepends=True)
-            yield b"".join(line for line in lines if is_seen_event(person, json.loads(line)))

@@ -13,7 +13,7 @@ import trio.testing
 from attrs import define, evolve, field
 
 from swarm.actors.engine_api.elsewhere import Elsewhere
-from swarm.actors.engine_api.people.seen import filter_container
+from swarm.actors.engine_api.people.inspection import filter_container
 from swarm.http.server import Server
 from swarm.http.values import Answer, HttpRequest, Takeover, json_response
 from swarm.model.objects import Task
