@@ -15,6 +15,7 @@ from swarm.model.mounts import driver_volumes, group_of
 from swarm.model.objects import Home, Volume
 from swarm.model.quote import quoted
 from swarm.model.rules.containers import volume_name_problem
+from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
 from swarm.model.specs import DriverVolumeSpec, Replicated, ServiceSpec
 from swarm.model.states import Availability, FileKind, Sharing, VolumeScope, VolumeStep
 from swarm.model.store.view import StoreView
@@ -59,7 +60,17 @@ def create_driver_volume(view: StoreView, spec: DriverVolumeSpec, now: Instant, 
     return (Create(DriverVolume(ids.new(), spec, created_at=now)),)
 
 
+def _measure_metadata(spec: DriverVolumeSpec) -> MetadataSize:
+    # An empty topology takes space too, so it counts as one entry.
+    topologies = [topology.segments or ("",) for topology in (*spec.required, *spec.preferred)]
+    texts = [text for text in (spec.driver, spec.file_system, spec.handle) if text]
+    return measure_metadata(spec.labels, spec.options, spec.secrets, spec.mount_options, texts, *topologies)
+
+
 def _problems(view: StoreView, spec: DriverVolumeSpec) -> Iterator[str]:
+    if problem := find_metadata_problem(_measure_metadata(spec)):
+        yield problem
+        return  # the other checks yield a message for each entry
     for name in (spec.name, *filter(None, [spec.group])):
         if problem := volume_name_problem(name):
             yield problem

@@ -38,6 +38,7 @@ from swarm.model.changes import Delete, Group, Kind
 from swarm.model.ids import ClusterId, Instant
 from swarm.model.objects import Network, Service, Task, TaskAddress, network_key
 from swarm.model.quote import quoted
+from swarm.model.rules.metadata import find_metadata_problem, measure_metadata
 from swarm.model.rules.validate import name_problem
 from swarm.model.specs import ClusterSettings, NetworkUse, ServiceSpec
 from swarm.model.states import NetworkMode
@@ -68,7 +69,7 @@ def new_network(view: StoreView, request: CreateNetwork, now: Instant) -> tuple[
     if taken is not None:
         hint = f"swarm network inspect {taken.name} shows it"
         raise SwarmError(ErrorCode.EXISTS, f"there is a network {taken.name} already", {"hint": hint})
-    wrong = name_problem(request.name, "network")
+    wrong = name_problem(request.name, "network") or find_metadata_problem(measure_metadata(request.labels))
     if request.name.casefold() in RESERVED:
         wrong = f"name {quoted(request.name)} is taken: every Docker Engine has a network with that name"
     if request.mtu and not MTU_MIN <= request.mtu <= MTU_MAX:

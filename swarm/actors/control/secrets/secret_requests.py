@@ -19,6 +19,7 @@ from swarm.model.codec.changes import encode_groups
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import ClusterFile, Service, name_key
 from swarm.model.quote import quoted
+from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
 from swarm.model.rules.secret_rules import TEMPLATES, file_problems
 from swarm.model.rules.spec_changes import changed_uses
 from swarm.model.specs import NEWEST, FileUse, ServiceSpec
@@ -83,7 +84,7 @@ def update_file(view: StoreView, request: UpdateFile, author: NodeId, now: Insta
     file = evolve(newest, data=data, labels={**kept, **request.labels}, template=template, driver=driver)
     group: Group = ()
     if file != newest:
-        _check(file)
+        _check(file, newest)
         number = view.files.next_number(file.kind, file.name)
         file = evolve(file, number=number, created_at=now, version=view.version)
         group = (Create(file),)
@@ -144,7 +145,13 @@ def _needed(view: StoreView, kind: FileKind, name: str) -> Iterator[tuple[str, s
     return needed(kind.value, name, present, possible_users(view, view.files.revisions(kind, name)))
 
 
-def _check(file: ClusterFile) -> None:
+def _measure_metadata(file: ClusterFile) -> MetadataSize:
+    return measure_metadata(file.labels, [file.driver] if file.driver else [])
+
+
+def _check(file: ClusterFile, former: ClusterFile | None = None) -> None:
+    if problem := find_metadata_problem(_measure_metadata(file), None if former is None else _measure_metadata(former)):
+        raise SwarmError(ErrorCode.INVALID, problem)
     wrong = file_problems(file.kind, file.name, file.data, file.driver)
     if file.template not in ("", TEMPLATES):
         wrong = [*wrong, f"template driver {quoted(file.template)} is not known: {TEMPLATES}"]
