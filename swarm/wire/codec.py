@@ -70,14 +70,14 @@ def encode_message(declared: WireMessage, message: Any) -> bytes:
         raise SwarmError(ErrorCode.INVALID, f"a number is too large: {2**63 - 1} is the most for any") from None
     except UnicodeEncodeError as error:
         raise SwarmError(ErrorCode.INVALID, f"{quoted(error.object)} is not UTF-8 text") from None
-    if declared.is_request:
+    if declared.has_request_limits:
         return _limited_request(body)
     return _limited(declared, body, "message", of_node=declared.from_nodes)
 
 
 def decode_message(declared: WireMessage, body: bytes) -> Any:
     """The message in an Open frame. Raises INVALID when the bytes do not fit its type."""
-    if declared.is_request:
+    if declared.has_request_limits:
         entries: dict[str, Any] = {"max_map_len": REQUEST_ENTRIES_MAX, "max_array_len": REQUEST_ENTRIES_MAX}
         if len(body) * (1 + CONTAINER_WEIGHT) > REQUEST_WEIGHT_MAX:
             entries["list_hook"] = entries["object_hook"] = _make_weigher()
@@ -116,7 +116,7 @@ def _make_weigher() -> Callable[[Sized], Sized]:
 
 
 def _limited_request(body: bytes) -> bytes:
-    """Check the size before decoding, which would block the leader's only thread."""
+    """Check the size before decoding, which would block the daemon's only thread."""
     if len(body) > REQUEST_BODY_BYTES_MAX:
         text = (
             f"a request of {len(body) / 2**20:.1f} MiB is too large; {REQUEST_BODY_BYTES_MAX // 2**20} MiB are allowed. Split "

@@ -70,6 +70,11 @@ class WireMessage:
         """Whether it is an operator's request to the leader."""
         return self.at is At.LEADER and not self.from_nodes
 
+    @property
+    def has_request_limits(self) -> bool:
+        """Whether the size limits of a request apply: to requests to the leader, and to all that a client may send."""
+        return self.is_request or not self.roles <= NODES
+
 
 _BY_TAG: dict[str, WireMessage] = {}
 _BY_CLASS: dict[type, WireMessage] = {}

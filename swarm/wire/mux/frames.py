@@ -54,7 +54,7 @@ BODY_BYTES_MAX = 48 * 1024 * 1024
 MESSAGE_BYTES_MAX = BODY_BYTES_MAX + 2 * BATCH_BYTES
 """Largest batch that is read: one body of the largest size, and the batch that it completed."""
 REQUEST_BODY_BYTES_MAX = 2 * 1024 * 1024
-"""Largest body of an operator's request to the leader. A change may take 1.5 MiB in the log."""
+"""Largest body of a request to the leader, or of any message from a client. A change may take 1.5 MiB in the log."""
 REQUEST_ENTRIES_MAX = 50_000
 """Most entries of one list or map in a request: some 20 ms of the leader's time.
 
