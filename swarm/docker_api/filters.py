@@ -27,6 +27,16 @@ BRANCHES_MAX = 3
 """With names of 63 characters, the worst expression takes some milliseconds for each."""
 _BRANCH = re.compile(r"[*+{(]|(?<![*+?}(])\?")
 """Whatever gives a text several ways through an expression. `.*?` and `(?:` are one each."""
+_UNBOUNDED = re.compile(r"\)[*+{]|\(\?[a-zA-Z]*x")
+"""A repeated group, or verbose mode, in which a space could hide one. Docker has no verbose mode."""
+VALUES_MAX = 2_000
+"""Values of all keys together. Each is compared with every listed object."""
+EXPRESSIONS_MAX = 100
+"""Values of one key that are regular expressions."""
+_REPETITION_PATHS = 16
+"""The number of alternatives that cost as much as one repetition, in a name of 63 characters."""
+PATHS_MAX = _REPETITION_PATHS**BRANCHES_MAX + EXPRESSIONS_MAX
+"""Backtracking paths through all expressions of one key."""
 _NOTHING = re.compile(r"(?!)")
 
 
@@ -48,7 +58,8 @@ class Filters:
     def match(self, key: str, text: str) -> bool:
         """Whether there are no values for the key, or the text matches one as a regular expression. Docker has these for
         names and ids of networks."""
-        return self.some(key, lambda value: value == text or _expression(value).search(text) is not None)
+        wanted = self.values.get(key)
+        return not wanted or text in wanted or any(pattern.search(text) for pattern in _compile_all(wanted))
 
     def labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
         """Whether the labels match all requested `NAME` and `NAME=VALUE`."""
@@ -63,11 +74,38 @@ def _has(labels: Mapping[str, str], wanted: str) -> bool:
     return name in labels and (not equals or labels[name] == value)
 
 
-@lru_cache
+@lru_cache(maxsize=16)
+def _compile_all(texts: tuple[str, ...]) -> list[re.Pattern[str]]:
+    """Compile the expressions of one key. Raises INVALID if matching them all could take too long."""
+    if len(texts) > EXPRESSIONS_MAX:
+        why = f"{EXPRESSIONS_MAX} are allowed"
+        raise SwarmError(ErrorCode.INVALID, f"filters: {len(texts)} regular expressions are too complex; {why}")
+    patterns, paths = [], 0.0
+    for text in texts:
+        patterns.append(_expression(text))
+        paths += _estimate_paths(text)
+        if paths > PATHS_MAX:
+            why = "use fewer alternatives, repetitions or values"
+            raise SwarmError(ErrorCode.INVALID, f"filters: {brief(text)} is too complex; {why}")
+    return patterns
+
+
+def _estimate_paths(text: str) -> float:
+    """Return an upper bound of the backtracking paths through an expression, without parsing it.
+
+    The alternatives of consecutive groups multiply, and the product is largest if they are spread evenly. Without groups
+    they only add up, which the length limit covers.
+    """
+    groups = text.count("(")
+    repetitions = len(_BRANCH.findall(text)) - groups
+    alternatives = (text.count("|") / groups + 1) ** groups if groups else 1
+    return float(alternatives * _REPETITION_PATHS**repetitions)
+
+
 def _expression(text: str) -> re.Pattern[str]:
     """The compiled expression. Raises INVALID for one that could take for ever: Python's follow every way through."""
     is_long = len(text) > EXPRESSION_LENGTH_MAX or len(_BRANCH.findall(text)) > BRANCHES_MAX
-    if is_long or re.search(r"\)[*+{]", text):
+    if is_long or _UNBOUNDED.search(text):
         why = f"`.*`, `?` and groups may occur {BRANCHES_MAX} times together, and no group repeatedly"
         raise SwarmError(ErrorCode.INVALID, f"filters: {brief(text)} is too complex; {why}")
     try:
@@ -102,6 +140,8 @@ def read_any_filters(text: str) -> Filters:
         if not isinstance(wanted, list):
             raise SwarmError(ErrorCode.INVALID, f"filters: the values of {key} are not a list")
         found[key] = tuple(map(str, wanted))
+    if (count := sum(map(len, found.values()))) > VALUES_MAX:
+        raise SwarmError(ErrorCode.INVALID, f"filters: there are {count} values; {VALUES_MAX} are allowed")
     return Filters(found)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 
 import pytest
@@ -67,3 +68,29 @@ def test_a_wrong_time_is_refused(text: str) -> None:
 def test_only_one_time_counts() -> None:
     with pytest.raises(SwarmError, match="give one time"):
         read_until(read_any_filters('{"until":["24h","48h"]}'), NOW)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        [("(" + "|" * 80 + ")") * 3 + "!"],
+        ["(" + "|" * 200 + ").*.*!"],
+        ["(?x)(.|.) *!"],
+        [f".*.*.*{number}" for number in range(10)],
+        [f"net{number}" for number in range(101)],
+    ],
+    ids=["groups", "group and repetitions", "verbose mode", "sum of values", "number of values"],
+)
+def test_alternatives_are_limited_across_all_values(values: list[str]) -> None:
+    with pytest.raises(SwarmError, match="too complex"):
+        read_any_filters(json.dumps({"name": values})).match("name", "abc")
+
+
+def test_long_list_of_alternatives_is_accepted() -> None:
+    names = "|".join(f"net{number}" for number in range(40))
+    assert read_any_filters(json.dumps({"name": [names, f"^({names}).*$"]})).match("name", "net39")
+
+
+def test_number_of_filter_values_is_limited() -> None:
+    with pytest.raises(SwarmError, match="2002 values"):
+        read_any_filters(json.dumps({"label": ["a"] * 1_001, "id": ["a"] * 1_001}))
