@@ -168,3 +168,26 @@ def test_deep_tree_is_packed_and_unpacked(root: Path) -> None:  # noqa: F811
         tar_archives.pack(archive, str(root / "source"), "source")
     unpack_bytes(data.getvalue(), root, "target")
     assert list_tree(root / "target", "%d %f %y %m") == list_tree(root / "source", "%d %f %y %m")
+
+
+@pytest.mark.parametrize(
+    "target", ["w/a", "w/a/", "w/a/sub", "w/b/nested", "w/b/chain", "w/b/twin", "own", "own/../out"]
+)
+def test_target_is_never_reached_through_a_link_from_an_earlier_copy(target: str, tmp_path: Path) -> None:
+    (tmp_path / "w").mkdir()
+    (tmp_path / "out/sub").mkdir(parents=True)
+    (tmp_path / "own").symlink_to("w/a")
+    unpack_bytes(make_archive([(SYMTYPE, "a", "b/../../out")]), tmp_path / "w", "a")  # dangling until the next copy
+    links = [(SYMTYPE, "b/nested", "../../out"), (SYMTYPE, "b/chain", "../a"), (LNKTYPE, "b/twin", "b/nested")]
+    unpack_bytes(make_archive([(DIRTYPE, "b", ""), *links]), tmp_path / "w", "b")
+    with pytest.raises(tarfile.TarError, match="an earlier copy"):
+        unpack_bytes(make_archive([(REGTYPE, "a", "task")]), tmp_path / target)
+    assert [path.name for path in (tmp_path / "out").rglob("*")] == ["sub"]
+
+
+def test_target_is_reached_through_the_users_own_links(tmp_path: Path) -> None:
+    (tmp_path / "out").mkdir()
+    (tmp_path / "absolute").symlink_to(tmp_path / "out")
+    (tmp_path / "relative").symlink_to("out/../absolute")
+    unpack_bytes(make_archive([(REGTYPE, "a", "task")]), tmp_path / "relative")
+    assert (tmp_path / "out/a").read_text() == "task"

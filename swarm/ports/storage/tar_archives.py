@@ -8,11 +8,16 @@ Unpacking never changes anything outside of the target directory, because of thr
    through a symbolic link or a hard link, or into a FIFO or a device.
 3. A hard link may only refer to an entry that the same archive has created.
 
+The path of the target directory may itself pass through a link from an earlier archive. Checking a link's destination when
+it is created cannot prevent that, because later archives change what it resolves to. Instead, every unpacked link is marked
+with a fixed modification time, and a target that is reached through a marked link is refused. The user's own links work.
+
 `tarfile` only parses. Its own extraction works on paths, and its filters check them with `realpath`, which misses hard links.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import tarfile
@@ -24,6 +29,10 @@ from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, DirectoryStack, 
 
 HEADER_BYTES_MAX = 1 << 20
 """Limits the extended headers of one member, which `tarfile` reads into memory."""
+COPIED_LINK_MTIME = 347_155_262
+"""Marks unpacked symbolic links, which cannot have extended attributes. It is in 1981, and even, so file systems can store it."""
+_LINKS_MAX = 40
+"""Symbolic links that Linux follows in one path."""
 _READ_BYTES = 256 << 10
 _Parts = tuple[str, ...]
 
@@ -50,6 +59,7 @@ def extract(archive: tarfile.TarFile, into: str, name: str, on_skipped: Callable
 
     `on_skipped` gets the paths of devices and FIFOs, which are not created. Raises `TarError` or `OSError`.
     """
+    _refuse_copied_links(into)
     with closing(_Extraction(archive, into)) as extraction:
         for member in _list_members(archive):
             parts = _split(rename_root(member.name, name))
@@ -71,6 +81,7 @@ def extract(archive: tarfile.TarFile, into: str, name: str, on_skipped: Callable
 
 def write_content(archive: tarfile.TarFile, path: str) -> None:
     """Write the content of an archive's only file to an existing device or pipe. Raises `TarError` or `OSError`."""
+    _refuse_copied_links(os.path.dirname(path))
     member = next(_list_members(archive), None)
     if member is None or not member.isreg() or member.sparse is not None:
         raise tarfile.TarError(f"only a regular file can be copied to {path}")
@@ -88,8 +99,32 @@ def rename_root(path: str, name: str) -> str:
     return "/".join([name or (parts[0] if parts else "."), *parts[1:]])
 
 
+def _refuse_copied_links(directory: str) -> None:
+    """Resolve a path as the kernel does, and raise `TarError` if it passes through a link that an archive has created."""
+    resolved = "/" if directory.startswith("/") else ""
+    pending, followed = [*reversed(_split(directory))], 0
+    while pending:
+        # `resolved` contains no links, so `..` needs no special handling.
+        path = os.path.join(resolved, pending.pop())
+        info = os.lstat(path)
+        if not stat.S_ISLNK(info.st_mode):
+            resolved = os.path.normpath(path)
+            continue
+        if info.st_mtime == COPIED_LINK_MTIME:
+            raise tarfile.TarError(
+                f"{shorten_path(path)!r} is a symbolic link that an earlier copy created, and is not followed; "
+                "remove it, or name the directory that it points to"
+            )
+        followed += 1
+        if followed > _LINKS_MAX:
+            raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), directory)
+        destination = os.readlink(path)
+        resolved = "/" if destination.startswith("/") else resolved
+        pending += reversed(_split(destination))
+
+
 def _refuse_link_to_directory(into: str, name: str, destination: str) -> None:
-    """Keep the target itself from becoming a link to a directory, which the next copy would follow."""
+    """Keep the target itself from becoming a link to a directory, which the next copy would have to refuse."""
     if os.path.isdir(os.path.join(into, destination)):
         raise tarfile.TarError(
             f"{name} would become a symbolic link to {shorten_path(destination)!r}, a directory on this machine; "
@@ -144,6 +179,10 @@ class _Extraction:
     def add_symbolic_link(self, parts: _Parts, destination: str) -> None:
         with self._replacing(parts) as (temporary, parent):
             os.symlink(destination, temporary, dir_fd=parent)
+            os.utime(temporary, (COPIED_LINK_MTIME, COPIED_LINK_MTIME), dir_fd=parent, follow_symlinks=False)
+            if os.lstat(temporary, dir_fd=parent).st_mtime != COPIED_LINK_MTIME:
+                link = shorten_path("/".join(parts))
+                raise tarfile.TarError(f"cannot create {link!r}: the file system does not store the times of links")
 
     def add_hard_link(self, parts: _Parts, original: _Parts) -> None:
         if "/".join(original) not in self._created:
