@@ -19,7 +19,7 @@ from swarm.model.addresses.subnets import NetworkPlace, virtual_address
 from swarm.model.ids import NO_NODE, NodeId, NodeNumber, Slot
 from swarm.model.specs import TunnelKey
 from swarm.plan.networks.precedence import Claim, Claims, resolve
-from swarm.plan.networks.stacks import belongs_to_stacks
+from swarm.plan.networks.stacks import belongs_to_stacks, infer_stack
 
 TASKS_PREFIX = "tasks."
 
@@ -87,12 +87,16 @@ class Endpoint:
         `name` must be case-folded. `is_qualified` means that the query ends with a network name that could be a domain.
         """
         stack = self.stack.casefold()
+        inferred = infer_stack(self.service, stack)
         if not is_host and self.is_of(name):
-            return Claim(stack, order, is_service=True)
+            # By their names, `web_canary` is in the stack `web`, and so is `web`.
+            return Claim(stack, order, is_service=True, name_stacks=(inferred,) if inferred else ("", name))
         is_restricted = name in map(str.casefold, self.restricted_hosts if is_host else self.restricted_aliases)
         # The services of stacks have an underscore in their names, and outside hosts have dots.
         is_plain = "_" not in name
         could_be_foreign = "." in name or is_qualified or not (is_plain or belongs_to_stacks(name, self.owners))
+        # A confined service always has a stack, so it must not pass for a service without one.
+        may_share = bool(self.service) and not is_host and (inferred == stack or not is_restricted)
         return Claim(
             stack,
             order,
@@ -101,6 +105,7 @@ class Endpoint:
             owners=self.owners if is_restricted else (),
             is_fallback=is_restricted and bool(self.owners) and not could_be_foreign,
             is_standalone=not self.service,
+            name_stacks=(inferred,) if may_share else (),
         )
 
 

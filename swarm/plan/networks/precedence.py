@@ -4,7 +4,8 @@ The first rule that applies wins, across all of the container's networks:
 
 1. A name that the container's own stack has chosen for itself, unless it looks like another stack's service (`blog_web`).
    Otherwise a new service called `db` on a shared network would take over every stack's database connections.
-2. A service's name, or one derived from it (`tasks.NAME`, `NAME.SLOT`, a task's name), even while no task runs.
+2. A service's name, or one derived from it (`tasks.NAME`, `NAME.SLOT`, a task's name), even while no task runs. Aliases
+   from the service's own stack share the name, as a canary does; so do those of services without a stack, if it has none.
 3. An alias or host name that the container may see; those of its own stack first, else those of the first network.
 4. A fallback: a confined service's single-label alias or host name, on a network of that service's author. The resolver
    uses it only if no outside host has the name, and nobody gets it if several authors claim it.
@@ -48,6 +49,8 @@ class Claim:
     """Whether all other containers may get a restricted name as a last resort."""
     is_standalone: bool = False
     """Whether the name is that of a container that is not a task. It counts only if no task on the network has it."""
+    name_stacks: tuple[str, ...] = ()
+    """The stacks that the service's name puts it in; "" for none. An alias shares a service's name if they have one in common."""
 
     def is_visible_to(self, stack: str) -> bool:
         """Return whether the claim applies to containers of this case-folded stack."""
@@ -79,6 +82,8 @@ def resolve(stack: str, networks: Sequence[Claims]) -> Resolution | None:
     own = [claim for claim in visible if stack and claim.stack == stack]
     is_local = any(claim.is_stack_local for claim in own) and not any(claim.is_service for claim in own)
     services = {claim for claim in visible if claim.is_service and not is_local}
+    name_stacks = {name_stack for claim in services for name_stack in claim.name_stacks}
+    services |= {claim for claim in visible if not name_stacks.isdisjoint(claim.name_stacks)}
     addresses = addresses_for(stack, [_group_by_stack(claims, services or visible) for claims in networks])
     return None if addresses is None else Resolution(addresses)
 

@@ -23,3 +23,15 @@ def find_stack(spec: ServiceSpec) -> str:
     if spec.confinement is None or belongs_to_stacks(label, spec.confinement.stacks):
         return label
     return spec.confinement.stack
+
+
+def infer_stack(service: str, label: str) -> str:
+    """Return the case-folded stack that a service's name puts it in; empty if there is none.
+
+    A revision from an earlier release may have a forged label. The label therefore only tells where the stack's name
+    ends, since that may contain underscores.
+    """
+    if label and is_in_stack(service, label):
+        return label.casefold()
+    prefix, underscore, _ = service.casefold().partition("_")
+    return prefix if underscore else ""

@@ -147,7 +147,12 @@ DOCKER = [
     ("sql", IN_STACK, (3, 4), ""),
     ("db.1", IN_STACK, (16,), "Docker has no names of slots"),
     # asked by a container without a stack
-    ("db", PLAIN, (3, 4), "the service's name beats aliases, where Docker answers with all three services"),
+    (
+        "db",
+        PLAIN,
+        (3, 4),
+        "the service's name beats other stacks' aliases, where Docker answers with all three services",
+    ),
     ("tasks.db", PLAIN, (3, 4), "the same"),
     ("DB", PLAIN, (3, 4), "the same"),
     ("db.back", PLAIN, (3, 4), "the same"),

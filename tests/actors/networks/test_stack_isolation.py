@@ -291,3 +291,38 @@ def test_deployers_names_never_change_an_answer_for_another_stack(
                 assert new is None or (new.is_fallback and "example" not in name.lower() and "blog" not in name.lower())
             else:
                 assert new == old or (old.is_fallback and new is not None and not new.addresses)
+
+
+@pytest.mark.parametrize(
+    ("name", "canary", "stack", "confinement"),
+    [
+        ("web", "web2", "", None),
+        ("web", "web_canary", "", None),
+        ("shop_web", "shop_web2", "", None),
+        ("shop_web", "shop_web_canary", "shop", None),
+        ("shop_web", "shop_web2", "shop", SHOP),
+    ],
+)
+def test_alias_adds_to_a_service_of_the_same_stack(name: str, canary: str, stack: str, confinement: Any) -> None:
+    service = Member(name, 10, {"proxy": ()}, stack, confinement)
+    second = Member(canary, 11, {"proxy": (name,)}, stack, confinement)
+    table = build_table(service, second, Member("blog_x", 12, {"proxy": (name,)}, stack))
+    for query in (name, f"tasks.{name}", f"{name}.proxy"):
+        assert sorted(table.lookup("proxy", query, stack) or ()) == ["10.2.7.10", "10.2.7.11"]
+    assert len(table.lookup("proxy", name, "other") or ()) == (1 if confinement else 2)
+    assert build_table(evolve(service, is_running=False), second).lookup("proxy", name, stack) == ("10.2.7.11",)
+
+
+@pytest.mark.parametrize(
+    "intruder",
+    [
+        Member("shop_x", 66, {}, "blog"),
+        Member("shop_x", 66, {}),
+        Member("blog_staging_x", 66, {}, "blog_staging"),
+        Member("shop", 66, {}, "wiki", Confinement("shop", ("wiki",))),
+    ],
+)
+def test_alias_of_another_stack_does_not_add_to_a_service_whatever_its_label(intruder: Member) -> None:
+    table = build_table(BLOG_WEB, PROXY, evolve(intruder, aliases={"proxy": ("blog_web", "traefik")}))
+    assert table.lookup("proxy", "traefik") == ("10.2.7.12",)
+    assert {table.lookup("proxy", "blog_web", stack) for stack in ("", "blog", "wiki")} == {("10.2.7.10",)}
