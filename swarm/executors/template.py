@@ -41,9 +41,11 @@ _ROOTS = ("Service", "Node", "Task")
 _SIMILARITY_MIN = 0.75
 """The `difflib` ratio from which a name counts as a misspelled root."""
 _WITHOUT_LETTERS = {root: str.maketrans("", "", root) for root in _ROOTS}
-_FIELD = re.compile(r"\.(?<![\w.)]\.)([A-Za-z_]\w{2,10})(?!\w)")
-"""The first name of a placeholder, if its length allows it to resemble one of `_ROOTS`."""
-_DOTS_PER_STEP = 4
+_FIELD = re.compile(r"\.(?<![\w.)]\.)([A-Za-z_]\w{0,11})")
+"""The first name of a placeholder. A longer name is cut off, at a length that is not among `_SIMILAR_LENGTHS`."""
+_SIMILAR_LENGTHS = range(3, 12)
+"""The lengths of the names that can resemble one of `_ROOTS`."""
+_FIELDS_PER_STEP = 4
 _COMPARISON_STEPS = 10
 """The cost of one `difflib` comparison."""
 _SAMPLE_ID = "x" * 25
@@ -292,8 +294,15 @@ def _has_cluster_placeholder(text: str, budget: Budget) -> bool:
 
     `{{ correspondent }}` and `{{.Names}}` are for the program itself.
     """
-    budget.charge_steps(text.count(".") // _DOTS_PER_STEP)
-    for name in dict.fromkeys(_FIELD.findall(text)):
+    seen: set[str] = set()
+    # Other dots, such as those of addresses and host names, are free: the expression skips them in linear time.
+    for count, match in enumerate(_FIELD.finditer(text), 1):
+        if count % _FIELDS_PER_STEP == 0:
+            budget.charge_steps(1)
+        name = match[1]
+        if name in seen or len(name) not in _SIMILAR_LENGTHS:
+            continue
+        seen.add(name)
         if name in _ROOTS:
             return True
         budget.charge_steps(1)

@@ -136,3 +136,10 @@ def test_prefilter_finds_the_same_misspellings_as_difflib(pieces: list[str]) -> 
     names = re.findall(r"(?<![\w.)])\.([A-Za-z_]\w*)", text)
     expected = any(get_close_matches(name, ("Service", "Node", "Task"), 1, 0.75) for name in names)
     assert template._has_cluster_placeholder(text, Budget()) is expected
+
+
+@pytest.mark.parametrize("item", ["10.0.0.1,", "www.example.com.,", "... "])
+def test_dots_that_cannot_start_a_placeholder_are_free(item: str) -> None:
+    runtime = ContainerSpec("a", env=("DASH={{instance}} " + item * 14_000,))
+    template.check(make_spec(runtime))
+    assert template.expand_workload(workload(runtime)).spec.task.runtime == runtime
