@@ -52,8 +52,8 @@ def _happening(view: StoreView, request: Foresee, ids: Ids) -> Happening:
         like = find_node(view, request.like) if request.like else _usual(view)
         taken = max((node.number for node in view.nodes()), default=0)
         added = newcomers(like, request.added, taken, ids)
-    lost = frozenset([find_node(view, who).id for who in request.lost])
-    drained = frozenset([find_node(view, who).id for who in request.drained])
+    lost = frozenset([find_node(view, who).id for who in dict.fromkeys(request.lost)])
+    drained = frozenset([find_node(view, who).id for who in dict.fromkeys(request.drained)])
     if not (lost or drained or added):
         raise SwarmError(
             ErrorCode.INVALID, "nothing happens: name nodes that are lost or drained, or a number of new ones"

@@ -215,7 +215,8 @@ def _too_small(view: StoreView, network: Network) -> Iterator[str]:
 
 def remove_networks(view: StoreView, names: Iterable[str]) -> tuple[tuple[Network, ...], Group]:
     """The networks to remove, and the group that removes them."""
-    networks = tuple(dict.fromkeys(find_network(view, name) for name in names))
+    distinct = {name.casefold(): name for name in names}.values()
+    networks = tuple([find_network(view, name) for name in distinct])
     refuse_if([why for network in networks for why in _needed(view, network)])
     return networks, tuple([Delete(Kind.NETWORK, network.id) for network in networks])
 

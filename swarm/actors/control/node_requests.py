@@ -107,7 +107,7 @@ def fence_node(view: StoreView, who: str, now: Instant) -> tuple[Node, Group]:
 
 def with_new_keys(view: StoreView, names: Sequence[str]) -> tuple[Node, ...]:
     """The named nodes, or all that have keys, as they are when they have to replace them."""
-    chosen = [find_node(view, name) for name in names] or [
+    chosen = [find_node(view, name) for name in dict.fromkeys(names)] or [
         node for node in view.nodes() if node.description.tunnel_keys
     ]
     for node in chosen:

@@ -158,7 +158,7 @@ def set_homes(view: StoreView, name: str, nodes: Sequence[str], now: Instant, id
     problem = volume_name_problem(name)
     if problem or not nodes:
         raise SwarmError(ErrorCode.INVALID, problem or f"volume {name} needs a node: --home NODE")
-    chosen = {node.id: node for node in (find_node(view, who) for who in nodes)}
+    chosen = {node.id: node for node in (find_node(view, who) for who in dict.fromkeys(nodes))}
     for task in active_tasks(view, name):
         if task.node_id not in chosen:
             service = view.service(task.service_id)

@@ -261,7 +261,7 @@ class Images(OperatorsActor):
             if one is None:
                 raise SwarmError(ErrorCode.NOT_FOUND, f"no node has image {request.digest}")
             have = {node.id for node in one.nodes}
-            wanted = [find_node(view, name) for name in request.nodes] or [
+            wanted = [find_node(view, name) for name in dict.fromkeys(request.nodes)] or [
                 node for node in view.nodes() if node.status.state is NodeState.READY and node.id in self._followers
             ]
             order = api.ImageOrder(bring=(f"{one.image.name}@{request.digest}",))
@@ -280,7 +280,7 @@ class Images(OperatorsActor):
 
         def answer(view: StoreView) -> tuple[api.ImageView, ...]:
             images, found = images_of(view), dict[str, ClusterImage]()
-            for text in request.images:
+            for text in dict.fromkeys(request.images):
                 meant = [*named(images, text)]
                 if not meant:
                     hint = "swarm image ls lists those that have; docker image rm deletes others on their node"

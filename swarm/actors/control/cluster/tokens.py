@@ -52,7 +52,7 @@ def remove_tokens(view: StoreView, ids: tuple[str, ...], now: Instant) -> tuple[
     """The group that removes the tokens, and what they were."""
     cluster = the_cluster(view)
     present = valid_tokens(cluster.limited_tokens, now)
-    gone = {_find(present, id).id for id in ids}
+    gone = {_find(present, id).id for id in dict.fromkeys(ids)}
     left = tuple([token for token in present if token.id not in gone])
     removed = tuple([_shown(token) for token in present if token.id in gone])
     return (Update(evolve(cluster, limited_tokens=left)),), removed

@@ -239,7 +239,8 @@ class _NodeReader:
 
     def _options(self) -> LogOptions:
         request = self.request
-        return LogOptions(request.follow, request.tail, request.since, request.streams, request.joined, request.text)
+        streams = tuple(dict.fromkeys(request.streams))
+        return LogOptions(request.follow, request.tail, request.since, streams, request.joined, request.text)
 
     async def _resume(self, id: TaskId) -> None:
         pause_s, is_interrupted = RESUME_S, True

@@ -50,9 +50,8 @@ class FilesApi(OperatorsActor):
         """Remove files with all of their versions, and answer with them."""
 
         def decide(view: StoreView) -> tuple[Group, Read[tuple[api.FileView, ...]]]:
-            gone = dict.fromkeys(secret_requests.file_view(view, request.kind, name).name for name in request.names)
-            views = tuple([secret_requests.file_view(view, request.kind, name) for name in gone])
-            return secret_requests.remove_files(view, request.kind, request.names), lambda after: views
+            views = secret_requests.describe_files(view, request.kind, request.names)
+            return secret_requests.remove_files(view, request.kind, [one.name for one in views]), lambda after: views
 
         self._write(turn, decide)
 

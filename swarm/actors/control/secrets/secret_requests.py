@@ -64,7 +64,8 @@ def update_file(view: StoreView, request: UpdateFile, author: NodeId, now: Insta
     the name since.
     """
     newest = _newest(view, request.kind, request.name)
-    unknown = [key for key in request.labels_removed if key not in newest.labels]
+    removed, left_out = dict.fromkeys(request.labels_removed), set(request.leave)
+    unknown = [key for key in removed if key not in newest.labels]
     if unknown:
         text = f"{newest.kind.value} {newest.name} has no label {', '.join(unknown)}"
         raise SwarmError(ErrorCode.INVALID, text)
@@ -78,7 +79,7 @@ def update_file(view: StoreView, request: UpdateFile, author: NodeId, now: Insta
     if request.driver and volumes and newest.kind is FileKind.SECRET:
         text = f"volume {volumes[0]} has secret {newest.name}, which a driver would only give to tasks"
         raise SwarmError(ErrorCode.PRECONDITION, text)
-    kept = {key: value for key, value in newest.labels.items() if key not in request.labels_removed}
+    kept = {key: value for key, value in newest.labels.items() if key not in removed}
     data = newest.data if request.data is None else request.data
     template = newest.template if request.template is None else request.template
     file = evolve(newest, data=data, labels={**kept, **request.labels}, template=template, driver=driver)
@@ -89,7 +90,7 @@ def update_file(view: StoreView, request: UpdateFile, author: NodeId, now: Insta
         file = evolve(file, number=number, created_at=now, version=view.version)
         group = (Create(file),)
     services = [] if request.data is None else _rolling_users(view, file.kind, file.name)
-    services = [service for service in services if service.spec.name not in request.leave]
+    services = [service for service in services if service.spec.name not in left_out]
     for service in services:
         group += _moved(view, service, file, author, now)
     _check_size(file, group, len(services))
@@ -288,6 +289,12 @@ def file_view(view: StoreView, kind: FileKind, name: str) -> FileView:
         template=newest.template,
         driver=newest.driver,
     )
+
+
+def describe_files(view: StoreView, kind: FileKind, names: Iterable[str]) -> tuple[FileView, ...]:
+    """Return one view of each named file, however often and in whichever case it is named."""
+    distinct = {name.casefold(): name for name in names}.values()
+    return tuple([file_view(view, kind, name) for name in distinct])
 
 
 def file_views(view: StoreView, kind: FileKind) -> tuple[FileView, ...]:
