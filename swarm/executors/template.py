@@ -266,6 +266,9 @@ class _Expander:
 
     def expand_mount(self, mount: Mount) -> Mount:
         """Expand the paths, labels and driver options of a mount."""
+        texts = (mount.source, mount.target, *mount.labels.values(), *mount.driver_options.values())
+        if not any("{{" in text for text in texts):
+            return mount
         of_mount = f"of mount {brief(mount.target)}"
 
         def expand_path(what: str, text: str) -> str:

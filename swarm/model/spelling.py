@@ -314,6 +314,8 @@ def _device(text: str) -> str:
 
 # --- values --------------------------------------------------------------------------------------------------------
 def _port(port: Port) -> Port:
+    if not port.address and not port.is_assigned:  # the usual case, and a service may have thousands of ports
+        return port
     return evolve(port, address=_address(port.address), is_assigned=False)
 
 

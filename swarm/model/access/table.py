@@ -152,7 +152,7 @@ def _check_mount_source(mount: Mount, source: str, surroundings: Surroundings) -
     """Ownership depends on a name's prefix, so placeholders are harmless after the stack's name and its underscore."""
     if mount.type in (MountType.VOLUME, MountType.CLUSTER):
         name = group_of(source) or source
-        if (service := surroundings.service) is not None:
+        if (service := surroundings.service) is not None and "{{" in name:
             name = _SERVICE_NAME.sub(lambda match: service.name, name)
         detail = _identify_mount(mount, surroundings)
         yield Requirement(MOUNT_OPTION, f"volume {quoted(source)}", None, name, detail, not mount.read_only)
@@ -187,9 +187,9 @@ def _require_for_mount(mount: Mount, text: str, privilege: Privilege, surroundin
 def _identify_mount(mount: Mount, surroundings: Surroundings) -> Hashable:
     """Return everything that decides which data a mount exposes, including labels that its placeholders read."""
     reads_labels = any("Labels" in text for text in (mount.source, *mount.driver_options.values()))
-    labels = surroundings.service.labels if reads_labels and surroundings.service is not None else {}
+    labels = surroundings.labels_digest if reads_labels else b""
     options = frozenset(mount.driver_options.items())
-    return mount.type, mount.source, mount.subpath, mount.driver or "local", options, frozenset(labels.items())
+    return mount.type, mount.source, mount.subpath, mount.driver or "local", options, labels
 
 
 LABELS = Verdict(VerdictKind.OWN_NAMES, _check_labels)

@@ -6,8 +6,11 @@ is refused to deployers until it gets a verdict.
 
 from __future__ import annotations
 
+import hashlib
+import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import StrEnum
+from functools import cached_property
 from typing import Any, TypeAlias
 
 import attrs
@@ -30,6 +33,12 @@ class Surroundings:
     """Whether the cluster, or a service of another stack, uses the published port."""
     is_pool_subnet: Callable[[str], bool] = lambda subnet: False
     """Whether the cluster could have assigned this subnet itself."""
+
+    @cached_property
+    def labels_digest(self) -> bytes:
+        """A digest of the service's labels, so that each of its mounts can refer to them at constant cost."""
+        labels = {} if self.service is None else self.service.labels
+        return hashlib.sha256(json.dumps(sorted(labels.items())).encode()).digest()
 
 
 class VerdictKind(StrEnum):

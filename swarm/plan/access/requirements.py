@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import cache
 from ipaddress import IPv4Network, ip_address
 
 from attrs import evolve
@@ -11,6 +12,7 @@ from swarm.model.access.privileges import Requirement, subtract_granted
 from swarm.model.access.table import SIDECAR_OPTION, SPECS
 from swarm.model.access.verdicts import Surroundings
 from swarm.model.addresses.subnets import POOLS, ROOMY_PREFIX
+from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.people import Access, Person, owns
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
@@ -26,11 +28,16 @@ def describe_surroundings(view: StoreView, person: Person, service: ServiceSpec 
         network = view.networks.named(name)
         return network is not None and network.is_attachable
 
+    @cache
+    def is_foreign_service(id: ServiceId) -> bool:
+        found = view.service(id)
+        return found is not None and not owns(person, found.spec.name)
+
     def is_port_taken(port: Port) -> bool:
         # A port of the routing mesh has only one service anyway. With mode=host, a second service would keep the
         # first one's tasks off its nodes, and receive their clients there.
-        users = (view.service(id) for id in view.published.users((port.protocol.value, port.published)))
-        return port.published in cluster_ports or any(user and not owns(person, user.spec.name) for user in users)
+        ids = view.published.users((port.protocol.value, port.published))
+        return port.published in cluster_ports or any(map(is_foreign_service, ids))
 
     return Surroundings(service, is_attachable, is_port_taken, lambda subnet: _is_pool_subnet(view, subnet))
 
