@@ -25,7 +25,19 @@ REJECTED_OBJECTS_MAX: Final = 5
 """The same for a rejected request, whose names may be arbitrary text."""
 _FIXED_BYTES: Final = 48
 """An upper bound for the encoded numbers, enums and framing of a record."""
-_CREDENTIAL: Final = re.compile(r"(SWARM-1-|SWMKEY-1-|(?i:pass(?:word|wd)?2?|secret|token)=)\S+|(://)[^/\s]+(?=@)")
+_MASKED_LENGTH_MAX: Final = 4 * DETAIL_LENGTH_MAX
+"""Characters that are searched for credentials, so that the cost does not depend on the input."""
+_KEY: Final = r"(?i:pass(?:word|wd)?2?|secret|token)="
+_CREDENTIAL: Final = re.compile(
+    rf"""
+    (SWARM-1-|SWMKEY-1-|{_KEY})
+    (?!\*\*\*'?(?:\s|$))                     # not masked already, in a quoted argument
+    (?:(?:"[^"]*"|'[^']*')\S*|\S+)           # a quoted value may contain spaces
+    | (://)(?:[^/\s:]*:\S*|[^/\s]+)(?=@)     # a URL's login; only its password may contain a slash
+    """,
+    re.VERBOSE,
+)
+_CREDENTIAL_ARGUMENT: Final = re.compile(rf"\S*?{_KEY}(?=.)", re.DOTALL)
 
 
 class AuditResult(StrEnum):
@@ -138,9 +150,22 @@ def sanitize_record(record: AuditRecord) -> AuditRecord:
     )
 
 
+def mask_credentials(text: str) -> str:
+    """Replace tokens, the values of `password=` and similar keys, and logins in URLs. Very long text is cut."""
+    if len(text) <= _MASKED_LENGTH_MAX:
+        return _CREDENTIAL.sub(r"\1\2***", text)
+    # The cut may fall inside a URL's login, which is only recognized by the `@` that ends it.
+    return _CREDENTIAL.sub(r"\1\2***", text[:_MASKED_LENGTH_MAX] + "@").removesuffix("@") + "..."
+
+
+def mask_argument(argument: str) -> str:
+    """Mask one argument of a command. In `--password=...`, the value is the rest of the argument, including spaces."""
+    key = _CREDENTIAL_ARGUMENT.match(argument, 0, _MASKED_LENGTH_MAX)
+    return mask_credentials(argument if key is None else key[0] + "***")
+
+
 def _sanitize(text: str, length_max: int = NAME_LENGTH_MAX) -> str:
-    # Cut generously first: the cost must not depend on the input, and a URL's login ends only at its `@`.
-    text = _CREDENTIAL.sub(r"\1\2***", text[: 4 * length_max]).encode(errors="replace").decode()
+    text = mask_credentials(text).encode(errors="replace").decode()
     return text if len(text) <= length_max else text[: length_max - 3] + "..."
 
 

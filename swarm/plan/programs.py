@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Iterable
 
+from swarm.model.audit import mask_argument, mask_credentials
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
@@ -51,5 +52,15 @@ def named_here(known: Iterable[tuple[str, Task]], who: str, here: Collection[str
 
 
 def command_text(command: Iterable[str]) -> str:
-    """A command in one line, as a shell takes it."""
-    return cut(shlex.join(command), TEXT_MAX)
+    """Return a command in one line, quoted for a shell, with credentials masked.
+
+    Masking comes first: joining loses the end of an argument, and cutting may remove the `@` after a URL's login.
+    """
+    text, is_script = "", False
+    for argument in command:
+        # In `sh -c 'PASSWORD=x psql'`, the rest of the argument is a command and must stay visible.
+        text += " " + shlex.quote(mask_credentials(argument) if is_script else mask_argument(argument))
+        is_script = argument in ("-c", "-ec", "-lc")
+        if len(text) > TEXT_MAX + 1:
+            break
+    return cut(text[1:], TEXT_MAX)

@@ -7,6 +7,8 @@ import pytest
 import swarm.wire.messages.all  # noqa: F401  # declares every message
 from swarm.ca.identity import PeerRole
 from swarm.executors.programs import Copy, Program
+from swarm.model.audit import AuditRecord, sanitize_record
+from swarm.model.ids import Instant
 from swarm.model.states import FileKind, Role
 from swarm.wire.codec import declaration
 from swarm.wire.messages.control import GetToken, TakeBackup
@@ -14,7 +16,7 @@ from swarm.wire.messages.locks import GetUnlockKey
 from swarm.wire.messages.programs import EngineConnection, FindFile, RunProgram
 from swarm.wire.messages.secrets import UpdateFile
 from swarm.wire.registry import declared
-from swarm.wire.routing.audit_rules import AUDITED, DENIALS_ONLY, INTERNAL, Timing, describe_request
+from swarm.wire.routing.audit_rules import AUDITED, DENIALS_ONLY, INTERNAL, Timing, describe_exec, describe_request
 from tests.sim.test_features import WRITES
 
 MESSAGES = [one for one in declared() if one.cls.__module__.startswith("swarm.")]
@@ -53,3 +55,20 @@ def test_arguments_decide_the_action_and_its_timing(message: object, action: str
     operation = describe_request(declaration(message).tag, message)
     assert (operation.action, operation.timing) == (action, timing)
     assert "hunter2" not in repr(operation)
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        (("db", "--password=correct horse battery", "-v"), "db '--password=***' -v"),
+        (("env", "TOKEN=correct\nhorse", "id"), "env 'TOKEN=***' id"),
+        (("sh", "-c", "PASSWORD='correct horse' db"), "sh -c 'PASSWORD=*** db'"),
+        (("curl", "https://me:correct/horse@host/a"), "curl 'https://***@host/a'"),
+        (("x" * 170, "https://me:" + "horse" * 10 + "@host"), "x" * 170 + " 'https://***@host'"),
+        (("curl", "https://me:" + "horse" * 1000 + "@host"), "curl 'https://***...'"),
+        (("curl", "https://host/@scope/a"), "curl https://host/@scope/a"),
+    ],
+)
+def test_arguments_are_masked_before_they_are_joined_and_cut(command: tuple[str, ...], expected: str) -> None:
+    detail = describe_exec("task", "web", Program(command)).detail
+    assert sanitize_record(AuditRecord(Instant(1.0), "", "", "", detail=detail)).detail == expected
