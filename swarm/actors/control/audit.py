@@ -40,6 +40,8 @@ WORKER_OBJECTS_MAX: Final = 1
 COUNT_MAX: Final = 2**31
 DELAY_S_MAX: Final = 7 * 86400.0
 """How far a worker may date a record back. It may have been cut off for that long."""
+PENDING_WAIT_S: Final = 5.0
+PENDING_POLL_S: Final = 0.25
 
 
 class AuditApi(OperatorsActor):
@@ -63,6 +65,8 @@ class AuditApi(OperatorsActor):
         self.answer_in_job(turn, self._commit_records, records, request.is_retry)
 
     async def _commit_records(self, records: tuple[AuditRecord, ...], is_retry: bool) -> None:
+        if is_retry:
+            await self._wait_for_pending_entries()
         view = await self._barrier() if is_retry else self._local()
         resolved = [resolve_record(view, record) for record in records]
         new = [record for record in resolved if not (is_retry and view.audit.has_recent(record))]
@@ -71,6 +75,19 @@ class AuditApi(OperatorsActor):
             await self._store.ask(ProposeChanges(groups), timeout_s=COMMIT_TIMEOUT_S)
         for record in new:
             log.info("audit: %s", format_record(record))
+
+    async def _wait_for_pending_entries(self) -> None:
+        """Wait until the entries that are in the Raft log now are committed. Raises UNAVAILABLE if that takes too long.
+
+        An earlier attempt may be among them, for example while a disk is full. The store does not show it yet, so the
+        retry would propose the same records again.
+        """
+        last_index = (await self._raft_status()).last_index
+        with trio.move_on_after(PENDING_WAIT_S):
+            while (await self._raft_status()).commit_index < last_index:
+                await trio.sleep(PENDING_POLL_S)
+            return
+        raise SwarmError(ErrorCode.UNAVAILABLE, "earlier changes are not committed yet; try again later")
 
     @on(ReadAudit)
     def read(self, request: ReadAudit, turn: StreamTurn[AuditBatch]) -> None:
