@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.changes import Create, Update
+from swarm.model.audit import AuditRecord, sanitize_record
+from swarm.model.changes import AppendAudit, Create, Group, Update
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import Node
 from swarm.model.states import Role
@@ -22,8 +23,11 @@ from swarm.plan.nodes.departure import departure
 from swarm.plan.volumes.restore import require_verification
 
 
-def restore(store: Store, manager: Node, now: Instant) -> list[str]:
-    """Change `store` in place so that `manager` is its only manager. Returns the names of the removed ones."""
+def restore(store: Store, manager: Node, now: Instant, hostname: str = "") -> list[str]:
+    """Change `store` in place so that `manager` is its only manager. Returns the names of the removed ones.
+
+    `hostname` names the manager in the audit record of the restore, since its node has not described itself yet.
+    """
     assert store.cluster is not None, "a backup holds a cluster"
     _apply(store, require_verification(store))
     forgotten = []
@@ -34,7 +38,12 @@ def restore(store: Store, manager: Node, now: Instant) -> list[str]:
             _apply(store, departure(store, store.cluster, node, now, why))
     people = tuple([end_logins(person, now) for person in store.cluster.people])
     # The uses of limited tokens since the backup are unknown.
-    _apply(store, (Create(manager), Update(evolve(store.cluster, limited_tokens=(), people=people))))
+    group: Group = (Create(manager), Update(evolve(store.cluster, limited_tokens=(), people=people)))
+    if not store.audit.older_managers:
+        name = hostname or manager.id
+        record = AuditRecord(now, manager.id, "swarm restore", "cluster.restore", (f"node/{name}",), user=name)
+        group = (*group, AppendAudit(sanitize_record(record)))
+    _apply(store, group)
     return forgotten
 
 

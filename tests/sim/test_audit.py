@@ -323,13 +323,14 @@ def test_log_survives_a_leader_change_snapshots_restarts_and_a_restore() -> None
     assert run_world("survives", story).violations == []
 
 
-def test_records_are_withheld_while_a_manager_is_older() -> None:
-    async def set_version(world: World, version: int) -> None:
-        node = world.checkers.store.node(NodeId(world.nodes["m2"].node_id))
-        assert node is not None
-        change = Update(evolve(node, description=evolve(node.description, version=version)))
-        await world.nodes["m1"].actor("node/manager/store").ref.ask(ProposeChanges(((change,),)), timeout_s=ASK_S)
+async def set_version(world: World, version: int) -> None:
+    node = world.checkers.store.node(NodeId(world.nodes["m2"].node_id))
+    assert node is not None
+    change = Update(evolve(node, description=evolve(node.description, version=version)))
+    await world.nodes["m1"].actor("node/manager/store").ref.ask(ProposeChanges(((change,),)), timeout_s=ASK_S)
 
+
+def test_records_are_withheld_while_a_manager_is_older() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=2, workers=0)
         await trio.sleep(3)

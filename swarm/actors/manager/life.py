@@ -30,6 +30,8 @@ class ManagerLife:
     """Called when the disk has a new lock, so that the node gets a new certificate."""
     moved: bool = False
     """The scope was closed because the machine's address has changed. It is opened again."""
+    has_unrecorded_force: bool = False
+    """This run has forced a new cluster, and the audit log has no record of that yet."""
     note: str = ""
     """What an operator should know of this run, in words."""
     context: ManagerContext | None = None

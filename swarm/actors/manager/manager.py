@@ -34,17 +34,19 @@ from swarm.actors.raft.messages import GetRaftStatus, Leadership, RaftStatusView
 from swarm.actors.raft.start import MemberStart
 from swarm.actors.store.messages import ReadBarrier
 from swarm.actors.store.store import StoreActor
+from swarm.ca.identity import PeerRole
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.store.node_names import node_name
 from swarm.model.versions import VERSION
 from swarm.plan.nodes.roles import is_wanted_as_manager
 from swarm.ports.network.net import DialError
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.runtime.ref import Inlet, Ref
+from swarm.runtime.ref import Caller, Inlet, Ref
 from swarm.runtime.scope import Scope
 from swarm.runtime.supervise import Restart
 from swarm.wire.codec import prepare
 from swarm.wire.messages.raft import JoinedRaft, JoinRaft, RaftPeer
+from swarm.wire.routing.audit_rules import Operation
 from swarm.wire.routing.forwarding import NoLeader
 from swarm.wire.routing.link import Link
 from swarm.wire.signer import asks_as
@@ -72,6 +74,7 @@ ADDRESS_RETRY_S = 0.5
 UNHEARD_S = 10.0
 """Seconds between checks for a leader. Without one, this member asks whether it still is a member."""
 STATUS_S = 5.0
+OLDER_MANAGERS_WAIT_S = 30.0
 ON_WIRE = ("raft", "store", "membership", "ca", "control", "files", "roots", "tokens", "people", "audit", "log_relay")
 
 
@@ -115,6 +118,7 @@ async def _be_manager(scope: Scope, node: NodeContext, life: ManagerLife) -> Non
     listener = await scope.start("listener", lambda: ListenerActor(node.net, node.file.listen, node.links))
     _learn_address(node, await listener.ask(GetBoundAddress(), timeout_s=LEADER_DIAL_S))
     start = await _how_to_begin(node, life)
+    life.has_unrecorded_force = start.force_new_cluster
     manager = await _start_actors(scope, node, life, start, listener)
     life.context = manager
     async with (
@@ -357,6 +361,19 @@ async def _tell_given_up(manager: ManagerContext, life: ManagerLife) -> None:
         life.say(life.note)
 
 
+async def _record_forced_cluster(manager: ManagerContext, life: ManagerLife) -> None:
+    """After a forced new cluster, write its audit record once."""
+    if not life.has_unrecorded_force:
+        return
+    # Lost managers of an older release block all records until the role manager notes that they have left Raft.
+    with trio.move_on_after(OLDER_MANAGERS_WAIT_S):
+        while manager.view().audit.older_managers:
+            await trio.sleep(LEAD_RETRY_S)
+    life.has_unrecorded_force = False
+    operation = Operation("cluster.force-new", (f"node/{manager.node_id}",), "continues as the only manager")
+    await manager.router.audit.record_first(Caller(manager.node_id, PeerRole.LOCAL.value), operation)
+
+
 class _Leading:
     """One run of the leader scope."""
 
@@ -381,6 +398,7 @@ class _Leading:
                         except SwarmError as error:
                             log.warning("term %d: could not start to lead, trying again: %s", self.term, error.text)
                         else:
+                            await _record_forced_cluster(self._manager, self._life)
                             await trio.sleep_forever()
                     await trio.sleep(LEAD_RETRY_S)
         finally:

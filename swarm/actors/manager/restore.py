@@ -71,7 +71,8 @@ async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index
         leaf = await issue(cluster, make_request(key), node_id, PeerRole.MANAGER, now, serial, ask)
         spec, status = NodeSpec(desired_role=Role.MANAGER), ManagerStatus(raft_id, advertise)
         manager = Node(node_id, spec, role=Role.MANAGER, manager=status, created_at=now)
-        forgotten = restore(store, with_certificate(manager, leaf), now)
+        hostname = config.hostname or ports.hostname()
+        forgotten = restore(store, with_certificate(manager, leaf), now, hostname)
         state.save_credentials(Credentials(leaf, key, cluster.trusted_roots))
         await _begin_log(
             ports.log_store(state, state.data_key(ports.entropy)), store, Member(raft_id, node_id, advertise)
@@ -80,7 +81,7 @@ async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index
             node_id=node_id,
             cluster_id=cluster.id,
             role=Role.MANAGER,
-            hostname=config.hostname or ports.hostname(),
+            hostname=hostname,
             listen=config.listen or DEFAULT_LISTEN,
             advertise=advertise,
             executors=() if config.executor in (None, "auto") else (config.executor,),

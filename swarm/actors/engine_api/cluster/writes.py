@@ -178,11 +178,13 @@ class Writes(Handlers):
         wanted = read_lone_manager(fields.values, node.file.listen, node.ports.interface_address)
         if wanted.advertise:
             node.save(evolve(node.file, advertise=wanted.advertise, advertise_found=False))
-        await self._cluster.record_first(Operation("cluster.force-new", (f"node/{node.node_id}",)))
         started = self._cluster.next()
         self._cluster.continue_alone()
         await started.wait()
         alone = self._cluster.present()
+        # Before the restart there is usually no quorum, and a waiting record would be lost with the old node.
+        request_record = Operation("cluster.force-new", (f"node/{node.node_id}",), "requested")
+        await evolve(alone, person=self._cluster.person).record_first(request_record)
         if (cluster := (await alone.view()).cluster) is not None:
             await _change(alone, cluster, wanted.settings(cluster.settings), wanted.root, cluster.version)
         return json_response(node.node_id)
