@@ -63,6 +63,10 @@ class Retention(StrEnum):
     """Exec, file copies, reads of credentials, and requests to an engine."""
     REJECTIONS = "rejections"
     """Requests that had no effect."""
+    USER_CHANGES = "user-changes"
+    """CHANGES of users without the admin role. The leader moves their records here."""
+    USER_ACCESS = "user-access"
+    """The same for ACCESS."""
 
 
 @frozen(weakref_slot=False)

@@ -49,12 +49,32 @@ def test_flood_evicts_only_its_own_records(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(audit_table, "LIMITS", dict.fromkeys(Retention, Limit(200, 1 << 20)))
     store = Store()
     apply(store, *[(AppendAudit(evolve(RECORD, author="@ada")),)] * 50)
-    for retention in Retention:
+    for retention in (Retention.CHANGES, Retention.ACCESS, Retention.REJECTIONS):
         apply(store, *[(AppendAudit(evolve(RECORD, retention=retention, count=n)),) for n in range(1000)])
     apply(store, *[(AppendAudit(evolve(RECORD, author=f"u{n}@node")),) for n in range(1000)])  # one principal
     records = list_records(store)
     assert sum(record.author == "@ada" for record in records) == 50 and len(records) <= 600
     assert [record.count for record in records if record.author == "@anna"][-1] == 999
+
+
+@pytest.mark.parametrize("limit", [Limit(30, 1 << 20), Limit(1000, 30 * RECORD.size_bytes)])
+def test_users_records_are_protected_for_a_day(monkeypatch: pytest.MonkeyPatch, limit: Limit) -> None:
+    part, store, tomorrow = Retention.USER_ACCESS, Store(), Instant(RECORD.at + audit_table.PROTECTED_S)
+    monkeypatch.setitem(audit_table.LIMITS, part, limit)
+
+    def flood(author: str, now: Instant) -> int:
+        for count in range(100):
+            if store.audit.find_retry_time(part, author, now) is not None:
+                return count
+            apply(store, (AppendAudit(evolve(RECORD, at=now, author=author, retention=part)),))
+        raise AssertionError("never refused")
+
+    assert [flood(author, RECORD.at) for author in ("@anna", "@bert", "@cleo", "@dora")] == [10, 10, 10, 0]
+    apply(store, (AppendAudit(evolve(RECORD, retention=part)),))  # admitted before the part was full
+    assert len(list_records(store)) == 31
+    assert {store.audit.find_retry_time(part, author, Instant(9.0)) for author in ("@anna", "@dora")} == {tomorrow}
+    assert [flood(author, tomorrow) for author in ("@anna", "@dora", "@emil")] == [10, 10, 10]
+    assert [record.at for record in list_records(store)] == [tomorrow] * 30
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.integers(0, 300), st.booleans()), max_size=60))

@@ -84,7 +84,7 @@ class AuditApi(OperatorsActor):
         """
         last_index = (await self._raft_status()).last_index
         with trio.move_on_after(PENDING_WAIT_S):
-            while (await self._raft_status()).commit_index < last_index:
+            while (await self._raft_status()).commit_index < last_index:  # noqa: ASYNC110  # Raft has no such event
                 await trio.sleep(PENDING_POLL_S)
             return
         raise SwarmError(ErrorCode.UNAVAILABLE, "earlier changes are not committed yet; try again later")

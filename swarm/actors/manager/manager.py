@@ -38,6 +38,7 @@ from swarm.ca.identity import PeerRole
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.store.node_names import node_name
 from swarm.model.versions import VERSION
+from swarm.plan.audit.records import explain_full_log
 from swarm.plan.nodes.roles import is_wanted_as_manager
 from swarm.ports.network.net import DialError
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -295,6 +296,7 @@ async def _start_actors(
     people = await scope.start("people", lambda: PeopleApi(manager, ask))
     audit = await scope.start("audit", lambda: AuditApi(manager))
     node.router.people = Gate(manager.view)
+    node.router.audit.explain_full_log = lambda record: explain_full_log(manager.view(), record)
     relay = await scope.start("log_relay", lambda: LogRelay(manager.agent_of))
     for name, ref in zip(
         ON_WIRE, (raft, store, membership, authority, control, files, roots, tokens, people, audit, relay), strict=True
@@ -367,7 +369,7 @@ async def _record_forced_cluster(manager: ManagerContext, life: ManagerLife) -> 
         return
     # Lost managers of an older release block all records until the role manager notes that they have left Raft.
     with trio.move_on_after(OLDER_MANAGERS_WAIT_S):
-        while manager.view().audit.older_managers:
+        while manager.view().audit.older_managers:  # noqa: ASYNC110  # rare and brief
             await trio.sleep(LEAD_RETRY_S)
     life.has_unrecorded_force = False
     operation = Operation("cluster.force-new", (f"node/{manager.node_id}",), "continues as the only manager")

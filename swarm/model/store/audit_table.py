@@ -3,19 +3,24 @@
 The log is append-only, and bounded by eviction while an entry is applied, identically on every member. When a part of the
 log is full, the principal who occupies most of it loses their oldest records. So a busy or hostile user shortens their own
 history, and never takes more than an equal share from anyone else.
+
+That alone would let a deployer erase their own traces with a flood. Users without the admin role therefore have separate
+parts, in which a record is never evicted during its first day. Those parts are bounded by refusing requests instead
+(`find_retry_time`), and may exceed their limits by the requests that were already admitted.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Mapping
+from itertools import dropwhile, takewhile
 from operator import attrgetter
 from typing import Final
 
 from attrs import define, evolve, field, frozen
 
 from swarm.model.audit import AuditPage, AuditRecord, Retention
-from swarm.model.ids import NodeId, Version
+from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Node
 from swarm.model.versions import ACCESS_CONTROL
 
@@ -32,12 +37,31 @@ LIMITS: Final[Mapping[Retention, Limit]] = {
     Retention.CHANGES: Limit(20_000, 6 << 20),
     Retention.ACCESS: Limit(10_000, 3 << 20),
     Retention.REJECTIONS: Limit(5_000, 2 << 20),
+    Retention.USER_CHANGES: Limit(15_000, 6 << 20),
+    Retention.USER_ACCESS: Limit(9_000, 3 << 20),
 }
 """Every manager holds the log in memory, and it is in every snapshot and backup."""
+USER_PARTS: Final = {Retention.CHANGES: Retention.USER_CHANGES, Retention.ACCESS: Retention.USER_ACCESS}
+"""The parts that hold the records of users without the admin role."""
+PROTECTED_S: Final = 86400.0
+"""How long a record in one of `USER_PARTS` cannot be evicted."""
+USER_SHARE: Final = 3
+"""One user's protected records may fill a third of a part."""
 PAGE_RECORDS: Final = 100
 """An append copies the references of one page."""
 EVICTED_SHARE: Final = 50
 """One eviction removes up to 1/50 of a principal's records, so that the search for that principal is rare."""
+
+
+def _is_protected(record: AuditRecord, now: Instant) -> bool:
+    # A record that a wrong clock dated far into the future must not block its user until then.
+    return record.retention in USER_PARTS.values() and abs(now - record.at) < PROTECTED_S
+
+
+def _is_full(pages: list[AuditPage], limit: Limit, share: int = 1) -> bool:
+    """Return whether the pages fill 1/`share` of the limit."""
+    records, size_bytes = sum(len(page.records) for page in pages), sum(page.size_bytes for page in pages)
+    return records * share >= limit.records or size_bytes * share >= limit.size_bytes
 
 
 @define(eq=False)
@@ -48,6 +72,14 @@ class _History:
     pages: deque[AuditPage] = field(factory=deque)
     records: int = 0
     size_bytes: int = 0
+
+    def list_protected_pages(self, now: Instant) -> list[AuditPage]:
+        """Return the pages from the oldest protected record on. Only the first page is examined record by record."""
+        pages = [*dropwhile(lambda page: not _is_protected(page.records[-1], now), self.pages)]
+        if pages:
+            kept = tuple(dropwhile(lambda record: not _is_protected(record, now), pages[0].records))
+            pages[0] = evolve(pages[0], records=kept, size_bytes=sum(record.size_bytes for record in kept))
+        return pages
 
 
 @define(eq=False)
@@ -70,13 +102,17 @@ class _Part:
         self.records += records
         self.size_bytes += size_bytes
 
-    def evict(self, limit: Limit) -> None:
-        """Remove the oldest records of the largest histories until the part is within its limit."""
+    def evict(self, limit: Limit, now: Instant) -> None:
+        """Remove the oldest records of the largest histories until the part is within its limit, or all are protected."""
         while self.records > limit.records or self.size_bytes > limit.size_bytes:
             exceeded = "records" if self.records > limit.records else "size_bytes"
-            history = max(self.histories.values(), key=attrgetter(exceeded))
+            candidates = [one for one in self.histories.values() if not _is_protected(one.pages[0].records[0], now)]
+            if not candidates:
+                return
+            history = max(candidates, key=attrgetter(exceeded))
             page, count = history.pages.popleft(), max(1, history.records // EVICTED_SHARE)
-            evicted, kept = page.records[:count], page.records[count:]
+            evicted = [*takewhile(lambda record: not _is_protected(record, now), page.records[:count])]
+            kept = page.records[len(evicted) :]
             freed_bytes = sum(record.size_bytes for record in evicted)
             self.account(history, -len(evicted), -freed_bytes)
             if kept:
@@ -113,6 +149,21 @@ class AuditTable:
             for stored in page.records
         )
 
+    def find_retry_time(self, retention: Retention, principal: str, now: Instant) -> Instant | None:
+        """Return None if there is space for a record of this principal, or else the earliest time that there can be.
+
+        There is none while the principal's protected records fill their share, or everyone's fill the part.
+        """
+        part, limit = self._parts[retention], LIMITS[retention]
+        history = part.histories.get(principal)
+        pages = [] if history is None else history.list_protected_pages(now)
+        if _is_full(pages, limit, USER_SHARE):
+            return Instant(pages[0].records[0].at + PROTECTED_S)
+        if part.records < limit.records and part.size_bytes < limit.size_bytes:
+            return None
+        pages = [page for one in part.histories.values() for page in one.list_protected_pages(now)]
+        return Instant(min(page.records[0].at for page in pages) + PROTECTED_S) if _is_full(pages, limit) else None
+
     # --- changing, by the store alone ------------------------------------------------------------------------------
     def append(self, record: AuditRecord, index: Version) -> None:
         """Add a record of the entry `index`, and evict what no longer fits."""
@@ -125,7 +176,7 @@ class AuditTable:
         else:
             history.pages.append(AuditPage(0 if last is None else last.number + 1, (record,), size_bytes, index))
         part.account(history, 1, size_bytes)
-        part.evict(LIMITS[record.retention])
+        part.evict(LIMITS[record.retention], record.at)
 
     def load(self, page: AuditPage) -> None:
         """Insert a page, in the order of `list_pages`."""

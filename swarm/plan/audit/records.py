@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final
@@ -13,8 +14,9 @@ from swarm.model.changes import AppendAudit, Change, Create, Delete, Group, Kind
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Volume
-from swarm.model.people import MARK
+from swarm.model.people import MARK, Access
 from swarm.model.states import UpdateState
+from swarm.model.store.audit_table import USER_PARTS
 from swarm.model.store.node_names import author_name, node_name, task_name
 from swarm.model.store.view import StoreView
 
@@ -26,7 +28,32 @@ def resolve_record(view: StoreView, record: AuditRecord) -> AuditRecord:
     """Return the record as it is stored: with names instead of IDs, since the log outlives nodes and services."""
     user = author_name(view, record.author) if record.author else ANONYMOUS
     objects = tuple(dict.fromkeys(_resolve_object(view, text) for text in record.objects))
-    return sanitize_record(evolve(record, user=user, objects=objects))
+    return sanitize_record(evolve(record, user=user, objects=objects, retention=_choose_part(view, record)))
+
+
+def explain_full_log(view: StoreView, record: AuditRecord) -> str:
+    """Return why the request of this record must be refused for lack of space in the log, or "" if it may run."""
+    part = _choose_part(view, record)
+    if part not in USER_PARTS.values():
+        return ""
+    retry_at = view.audit.find_retry_time(part, record.principal, record.at)
+    if retry_at is None:
+        return ""
+    requests = "changes" if part is Retention.USER_CHANGES else "exec and copy requests"
+    hours, minutes = divmod(math.ceil((retry_at - record.at) / 60), 60)
+    return (
+        f"the audit log has no space for more of your {requests}: too many were made in the last 24 hours; "
+        f"try again in {hours} h {minutes} min, or ask an admin to run the command"
+    )
+
+
+def _choose_part(view: StoreView, record: AuditRecord) -> Retention:
+    """Return the part of the log for a record. Users without the admin role have their own parts."""
+    if not record.principal.startswith(MARK):
+        return record.retention
+    name, users = record.principal.removeprefix(MARK), () if view.cluster is None else view.cluster.people
+    is_admin = any(user.name == name and user.access is Access.ADMIN for user in users)
+    return record.retention if is_admin else USER_PARTS.get(record.retention, record.retention)
 
 
 def record_transaction(view: StoreView, group: Group, request: AuditRecord, now: Instant) -> AuditRecord:

@@ -65,6 +65,8 @@ class AuditTrail:
     """The audit records of one node on their way to the leader. It records nothing before `connect`."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
+        self.explain_full_log: Callable[[AuditRecord], str] | None = None
+        """Set on managers, where users connect: returns why the log has no space for a record, or an empty string."""
         self._nursery = nursery
         self._node_id = NodeId("")
         self._now: Callable[[], Instant] = lambda: Instant(0.0)
@@ -90,12 +92,17 @@ class AuditTrail:
 
     # --- requests --------------------------------------------------------------------------------------------------
     def begin(self, caller: Caller, tag: str, message: object) -> tuple[Caller, Operation | None]:
-        """Prepare an authorized request. Return the caller to deliver it with, and what to record before that, if anything."""
+        """Prepare an authorized request. Return the caller to deliver it with, and what to record before that, if anything.
+
+        Raises DENIED if the log has no space for the caller's change.
+        """
         if tag not in AUDITED or self._find_leader is None:
             return caller, None
         operation = describe_request(tag, message)
         if operation.timing is Timing.TRANSACTION:
-            return evolve(caller, audit=AuditedRequest(self._build(caller, operation, AuditResult.OK))), None
+            record = self._build(caller, operation, AuditResult.OK)
+            self._require_space(record)
+            return evolve(caller, audit=AuditedRequest(record)), None
         return caller, operation if operation.timing is Timing.BEFORE else None
 
     def end(self, caller: Caller, tag: str, message: object, error: SwarmError | None) -> None:
@@ -117,8 +124,8 @@ class AuditTrail:
 
     async def run(self, caller: Caller, tag: str, message: object, ask: Callable[[Caller], Awaitable[R]]) -> R:
         """Audit an authorized request that code on this node asks a local actor. `ask` delivers it."""
-        caller, first = self.begin(caller, tag, message)
         try:
+            caller, first = self.begin(caller, tag, message)
             if first is not None:
                 await self.record_first(caller, first)
             answer = await ask(caller)
@@ -145,11 +152,13 @@ class AuditTrail:
     async def record_first(self, caller: Caller, operation: Operation) -> None:
         """Record an authorized request, and wait until the record is committed or the leader proves unreachable.
 
-        Raises UNAVAILABLE if too many of the caller's records are waiting: the request must not run without one.
+        Raises UNAVAILABLE if too many of the caller's records are waiting, and DENIED if the log has no space for
+        them: the request must not run without a record.
         """
         if self._find_leader is None:
             return
         record = sanitize_record(self._build(caller, operation, AuditResult.ALLOWED))
+        self._require_space(record)
         key = self._backlogs[record.retention].add(record)
         is_user = caller.role == PeerRole.PERSON.value
         if key is None and is_user:
@@ -175,6 +184,10 @@ class AuditTrail:
             self._urgent.set()
             with trio.move_on_after(WAIT_S):
                 await self._drained.wait()
+
+    def _require_space(self, record: AuditRecord) -> None:
+        if self.explain_full_log is not None and (reason := self.explain_full_log(record)):
+            raise SwarmError(ErrorCode.DENIED, reason)
 
     def _build(self, caller: Caller, operation: Operation, result: AuditResult) -> AuditRecord:
         author = "" if caller.role == PeerRole.ANONYMOUS.value else author_of(caller, self._node_id)

@@ -112,6 +112,7 @@ class Router:
         """This node is no longer a manager."""
         self._leading = self._leader_link = None
         self.people = NOBODY
+        self.audit.explain_full_log = None
         self._leader.retry()
 
     def leader_moved(self, address: str) -> None:
@@ -224,13 +225,13 @@ class Router:
             arrival.message = decode_message(declared, arrival.incoming.open.body)
             if arrival.peer.role is PeerRole.PERSON and PeerRole.ANONYMOUS not in declared.roles:
                 arrival.veil = self.people.admit(arrival.peer, arrival.message)
+            first = None
+            if declared.tag in AUDITED:
+                arrival.audited_caller = None  # of an earlier delivery, before the leadership moved and came back
+                arrival.audited_caller, first = self.audit.begin(arrival.caller, declared.tag, arrival.message)
         except SwarmError as refusal:
             self.audit.end(arrival.caller, declared.tag, arrival.message, refusal)
             raise
-        first = None
-        if declared.tag in AUDITED:
-            arrival.audited_caller = None  # of an earlier delivery, before the leadership moved and came back
-            arrival.audited_caller, first = self.audit.begin(arrival.caller, declared.tag, arrival.message)
         # A manager passes a drill of itself on to another one, after it has recorded who asked for it.
         is_relayed = declared.at is At.MANAGER and arrival.peer.role is PeerRole.MANAGER
         if first is None or is_relayed:
@@ -245,6 +246,7 @@ class Router:
             if not incoming.done:
                 self._here.deliver(arrival, self.actor(arrival.declared))
         except SwarmError as refusal:
+            self.audit.end(arrival.caller, arrival.declared.tag, arrival.message, refusal)
             incoming.fail(refusal)
         except Exception as bug:  # the border to peers, as in `handle`
             incoming.fail(self.incident(bug, incoming.open.tag))
