@@ -43,6 +43,7 @@ from tests.released.test_released import offered
 JSON_KEYS = Path(__file__).parents[1] / "testdata" / "json_keys.txt"
 
 COMMAND_LINES = """
+audit
 ca rotate --detach
 ca show
 cluster inspect
