@@ -17,7 +17,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from swarm.executors.base import ExecutorError, Workload
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
@@ -145,7 +145,7 @@ def _expand_content(data: bytes, values: Mapping[str, Value], tables: Tables) ->
 class _FileTable(Mapping[str, str]):
     """A task's files by name. Only the files that a template reads are decoded, since a task may have 250 MB of them."""
 
-    _contents: Mapping[str, bytes]
+    _contents: Mapping[str, bytes] = field(repr=False)
 
     def __getitem__(self, name: str) -> str:
         return _text(self._contents[name])
