@@ -83,6 +83,7 @@ def test_what_prints_objects_takes_format_and_quiet(path: str) -> None:
         "why",
         "cat",
         "events",
+        "audit",
         "doctor",
         "log",
         "replay",

@@ -10,7 +10,6 @@ from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.confined import ConfinedWorkload
 from swarm.model.people import Access
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
-from swarm.model.specs.confinement import Confinement
 from swarm.ports.network.net import DialError
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim.images import EngineHooks, SharingExecutor, SimMover, sharing_images
@@ -117,9 +116,9 @@ async def authorize_images(world: World) -> None:
     world.executors = sharing_images(world, EngineHooks(before_prepare=[check]))
     await world.boot(managers=1, workers=1)
     await world.ask("m1", WritePerson("bob", Access.DEPLOYER, ("blog",)), to="people")
-    await log_in(world, "anna", Access.DEPLOYER, "shop")
-    spec = ServiceSpec("shop_x", TaskSpec(ContainerSpec("app")), confinement=Confinement("shop"))
-    await world.ask("m1", CreateService(spec))
+    laptop = await log_in(world, "anna", Access.DEPLOYER, "shop")
+    async with laptop.link() as link:
+        await link.ask(CreateService(ServiceSpec("shop_x", TaskSpec(ContainerSpec("app")))), timeout_s=30)
     await world.converge(within_s=30, stays_s=1)
     assert [*results] == ["blog-app:latest"] and "belongs to the stack blog" in results["blog-app:latest"]
 

@@ -35,11 +35,11 @@ def program_runs_in_any_slot() -> list[Patch]:
 def program_needs_a_leader() -> list[Patch]:
     """A manager that cannot learn the newest state gives up."""
 
-    async def task(self: Any, manager: Any, who: str) -> Any:
+    async def task(self: Any, manager: Any, request: Any, caller: Any) -> Any:
         view = await manager.store.ask(ReadBarrier(), timeout_s=finding.NEWEST_S)
-        return finding.task_named(view, who, self._node.node_id)
+        return finding.task_named(view, request.who, self._node.node_id)
 
-    return [(finding.Exec, "_task", task)]
+    return [(finding.Exec, "_find_task", task)]
 
 
 PLANTS = (program_outlives_operator, program_runs_in_any_slot, program_needs_a_leader)
