@@ -30,7 +30,9 @@ from swarm.wire.local_link import link_over
 from swarm.wire.messages.audit import ReadAudit, SubmitRecords
 from swarm.wire.messages.control import CreateService, GetService, GetToken, ListServices, RemoveService, UpdateService
 from swarm.wire.messages.events import FollowEvents
+from swarm.wire.messages.images import GetImageOrigin
 from swarm.wire.messages.networks import CreateNetwork
+from swarm.wire.messages.node import StopNode
 from swarm.wire.messages.people import LogIn, RemovePeople
 from swarm.wire.messages.programs import RunProgram
 from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
@@ -57,6 +59,23 @@ def summarize(records: list[AuditRecord]) -> list[str]:
 
 def get_time(world: World) -> Instant:
     return world.nodes["m1"].machine.clock.now()
+
+
+def test_read_that_only_works_on_a_node_is_not_recorded_as_a_denial() -> None:
+    """`svc create` tries such reads for every image, and falls back to its own machine."""
+
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=0)
+        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        async with anna.link() as link:
+            for request in (GetImageOrigin("nginx"), StopNode()):
+                with pytest.raises(SwarmError, match="about one machine"):
+                    await link.ask(request, timeout_s=ASK_S)
+        assert [record.action for record in await read_log(world) if record.result is AuditResult.DENIED] == [
+            "node.stop"
+        ]
+
+    assert run_world("1", story).violations == []
 
 
 @pytest.mark.parametrize("manager", ["m1", "m2"])
