@@ -181,7 +181,10 @@ async def _check_volume(
     # A grant covers only what the mount declares. `make_volumes` has compared its options with the volume's.
     is_declared = declared is not None and (declared["Name"] != "local" or declared["Options"])
     if not (is_declared and privilege in confinement.granted):
-        raise _build_refusal(f"{what} already exists on this node with a driver or options, and", privilege)
+        raise ExecutorError(
+            f"{what} already exists on this node, with a driver or options that need host privileges ({privilege.value}); "
+            "use another name, or ask an admin to remove the volume or to declare its options in the mount"
+        )
 
 
 async def _check_sidecar_target(engine: Engine, confinement: Confinement, mode: str) -> None:
