@@ -15,7 +15,7 @@ from swarm.model.people import CPU, Person, QuotaUsage, owns
 from swarm.model.specs import Overlap, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.plan.runs.history import AT_ONCE_MAX
-from swarm.plan.services.revise import as_scaled_since
+from swarm.plan.services.revise import as_scaled_since, is_job
 from swarm.plan.wording import cores, size
 
 SLOW_STOP_S = 60.0
@@ -34,7 +34,8 @@ def _measure_service(view: StoreView, service: Service) -> QuotaUsage:
     found = [_measure_spec(view, service.spec)]
     specs = filter(None, (view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_up))
     running = [*map(_measure_task, specs)]
-    if any(usage != _measure_task(service.spec) for usage in running):
+    # After a plain scale-down, the surplus tasks are about to stop. Those of a job run to completion.
+    if is_job(service.spec) or any(usage != _measure_task(service.spec) for usage in running):
         found.append(_combine(sum, running))
     if service.previous is not None and service.may_start(service.previous):
         previous = view.revision(service.id, service.previous)

@@ -144,3 +144,20 @@ def test_task_that_is_slow_to_stop_keeps_its_share(is_removed, grace_s):
             cluster.deploy(DEPLOYER, build())
         cluster.status(task, TaskState.SHUTDOWN)
     cluster.deploy(DEPLOYER, build())
+
+
+@pytest.mark.parametrize("overlap", [Overlap.SKIP, Overlap.ALLOW])
+def test_running_tasks_of_a_job_count_after_its_concurrency_is_lowered(overlap):
+    cluster = with_quota("tasks=4")
+    job = limit("shop_job", mode=ReplicatedJob(4, 4), schedule=Schedule("@daily", overlap=overlap))
+    cluster.deploy(ADMIN, job)
+    id = cluster.store.service_named("shop_job").id
+    tasks = [cluster.task(id, slot, job_iteration=0, desired=TaskState.COMPLETE) for slot in range(4)]
+    for task in tasks:
+        cluster.status(task, TaskState.RUNNING)
+    cluster.deploy(DEPLOYER, evolve(job, mode=ReplicatedJob(1, 4), schedule=Schedule("@daily")))
+    with pytest.raises(SwarmError, match="7 tasks"):
+        cluster.deploy(DEPLOYER, limit(replicas=3))
+    for task in tasks:
+        cluster.status(task, TaskState.COMPLETE)
+    cluster.deploy(DEPLOYER, limit(replicas=3))
