@@ -128,13 +128,12 @@ def _get_confinement(workload: Workload) -> Confinement | None:
 
 def _require_grant(confinement: Confinement, what: str, privilege: Privilege | None) -> None:
     if privilege is not None and privilege not in confinement.granted:
-        raise _build_refusal(what, privilege)
+        raise _build_refusal(what, privilege, "an admin grants them by declaring the setting in the service")
 
 
-def _build_refusal(what: str, privilege: Privilege) -> ExecutorError:
+def _build_refusal(what: str, privilege: Privilege, remedy: str) -> ExecutorError:
     return ExecutorError(
-        f"{what} needs host privileges ({privilege.value}), which this revision was not granted; an admin grants them by "
-        "declaring the setting in the service"
+        f"{what} needs host privileges ({privilege.value}), which this revision was not granted; {remedy}"
     )
 
 
@@ -159,7 +158,7 @@ async def check_container(
     for mount in config["HostConfig"].get("Mounts", ()):
         if mount["Type"] == "volume":
             await _check_volume(engine, confinement, mount, is_generated=mount["Source"] in generated)
-    await _check_sidecar_target(engine, confinement, config["HostConfig"]["NetworkMode"])
+    await _check_sidecar_target(engine, config["HostConfig"]["NetworkMode"])
 
 
 async def _check_volume(
@@ -187,7 +186,7 @@ async def _check_volume(
         )
 
 
-async def _check_sidecar_target(engine: Engine, confinement: Confinement, mode: str) -> None:
+async def _check_sidecar_target(engine: Engine, mode: str) -> None:
     """The target may have gained its privileges after the leader checked the sidecar."""
     seen: set[str] = set()
     while mode.startswith(OF_CONTAINER) and mode not in seen:
@@ -197,7 +196,8 @@ async def _check_sidecar_target(engine: Engine, confinement: Confinement, mode: 
             return  # the engine refuses to start the sidecar
         host, what = found["HostConfig"], f"the network of container {found['Name'].lstrip('/')}"
         mode = host.get("NetworkMode") or ""
-        _require_grant(confinement, what, Privilege.HOST_NAMESPACES if mode == "host" else None)
-        _require_grant(confinement, what, Privilege.PRIVILEGED if host.get("Privileged") else None)
-        if Privilege.PRIVILEGED in map(values.classify_capability, host.get("CapAdd") or ()):
-            raise _build_refusal(what, Privilege.PRIVILEGED)
+        remedy = "an admin can remove the sidecar and create it again"
+        if mode == "host":
+            raise _build_refusal(what, Privilege.HOST_NAMESPACES, remedy)
+        if host.get("Privileged") or Privilege.PRIVILEGED in map(values.classify_capability, host.get("CapAdd") or ()):
+            raise _build_refusal(what, Privilege.PRIVILEGED, remedy)

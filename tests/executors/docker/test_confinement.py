@@ -117,7 +117,8 @@ async def test_successor_does_not_inherit_an_anonymous_bind(harness, tmp_path):
 async def test_sidecar_is_refused_once_its_target_has_the_host_network(harness):
     target = harness.container(sh(harness, "sleep 60", network=NetworkMode.HOST))
     async with started(harness, target):
-        await refuse(harness, build(harness, isolation=Isolation(network_of="service:web")), "host-namespaces")
+        sidecar = build(harness, isolation=Isolation(network_of="service:web"))
+        await refuse(harness, sidecar, "host-namespaces.*remove the sidecar and create it again")
 
 
 @needs_engine
