@@ -10,6 +10,7 @@ from swarm.actors.control.permissions import permit
 from swarm.actors.control.services import writes
 from swarm.actors.control.volume_requests import set_copies
 from swarm.executors.programs import Program
+from swarm.model.changes import Delete, Kind
 from swarm.model.ids import RevisionNumber
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import NodeStatus
@@ -202,6 +203,17 @@ def test_scaling_a_sidecar_does_not_grant_what_its_target_has_gained(cluster, au
     assert cluster.get_spec("shop_side").confinement == SHOP
 
 
+def test_admin_grants_a_targets_privileges_by_creating_the_sidecar_again(cluster):
+    sidecar = build("shop_side", isolation=Isolation(network_of="service:shop_vpn"))
+    cluster.deploy(DEPLOYER, sidecar)
+    cluster.deploy(ADMIN, build("shop_vpn", cap_add=("CAP_NET_ADMIN",)))
+    cluster.deploy(ADMIN, evolve(sidecar, task=evolve(sidecar.task, force_update=1)))
+    assert cluster.get_spec("shop_side").confinement == SHOP
+    cluster.apply((Delete(Kind.SERVICE, cluster.store.service_named("shop_side").id),))
+    cluster.deploy(ADMIN, sidecar)
+    assert cluster.get_spec("shop_side").confinement is None
+
+
 def test_sidecar_cannot_join_an_old_task_with_privileges(cluster):
     cluster.deploy(ADMIN, build(mounts=(BIND,)))
     task = cluster.task(cluster.store.service_named("shop_web").id, 1)
@@ -212,18 +224,43 @@ def test_sidecar_cannot_join_an_old_task_with_privileges(cluster):
     cluster.deploy(DEPLOYER, sidecar)
 
 
-def test_replication_rule_cannot_reach_another_stacks_volume(cluster):
-    def set_rule(name):
-        group = set_copies(cluster.store, SetCopies(name, 1, 10.0, may_create=True), NOW)
-        cluster.apply(authorize_changes(cluster.store, group, DEPLOYER))
+def set_rule(cluster, name):
+    group = set_copies(cluster.store, SetCopies(name, 1, 10.0, may_create=True), NOW)
+    cluster.apply(authorize_changes(cluster.store, group, DEPLOYER))
 
+
+def test_replication_rule_cannot_reach_another_stacks_volume(cluster):
     granted, own = Mount("/b", "blog_db", read_only=True), Mount("/d", "shop_data")
     cluster.deploy(ADMIN, build(mounts=(granted,)))
     cluster.deploy(DEPLOYER, build(mounts=(granted, own)))
-    assert "blog_db" in refuse(set_rule, "shop_data")
-    set_rule("shop_more")
+    assert "blog_db" in refuse(set_rule, cluster, "shop_data")
+    set_rule(cluster, "shop_more")
     assert "blog_db" in refuse(cluster.deploy, DEPLOYER, build("shop_other", mounts=(own, Mount("/m", "shop_more"))))
     cluster.deploy(DEPLOYER, build("shop_other", mounts=(Mount("/m", "shop_more"),)))
+
+
+def test_replication_rule_cannot_reach_another_stacks_volume_through_a_future_slot(cluster):
+    granted, own = Mount("/b", "blog_db", read_only=True), Mount("/d", "shop_data{{.Task.Slot}}")
+    set_rule(cluster, "shop_logs2")
+    cluster.deploy(ADMIN, build(mounts=(granted,)))
+    assert "blog_db" in refuse(
+        cluster.deploy, DEPLOYER, build(mounts=(granted, Mount("/l", "shop_logs{{.Task.Slot}}")))
+    )
+    cluster.deploy(DEPLOYER, build(mounts=(granted, own)))
+    cluster.deploy(DEPLOYER, build("shop_other", mounts=(own, Mount("/m", "shop_more{{.Task.Slot}}"))))
+    for name in ("shop_data2", "shop_more7"):
+        assert "blog_db" in refuse(set_rule, cluster, name)
+    cluster.deploy(DEPLOYER, build(mounts=(granted,)))
+    set_rule(cluster, "shop_data2")
+
+
+@pytest.mark.parametrize("foreign", ["art_db", "zoo_db"])
+def test_replication_rule_is_checked_against_each_linked_volume(cluster, foreign):
+    replicated, plain = Mount("/d", "shop_data"), Mount("/x", "shop_plain")
+    set_rule(cluster, "shop_data")
+    cluster.deploy(ADMIN, build("shop_a", mounts=(replicated, Mount("/b", "blog_db", read_only=True))))
+    cluster.deploy(ADMIN, build("shop_b", mounts=(plain, Mount("/b", foreign, read_only=True))))
+    assert foreign in refuse(cluster.deploy, DEPLOYER, build("shop_c", mounts=(replicated, plain)))
 
 
 def test_granted_gpus_cannot_be_multiplied(cluster):
