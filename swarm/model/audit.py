@@ -33,7 +33,8 @@ _CREDENTIAL: Final = re.compile(
     (SWARM-1-|SWMKEY-1-|{_KEY})
     (?!\*\*\*'?(?:\s|$))                     # not masked already, in a quoted argument
     (?:(?:"[^"]*"|'[^']*')\S*|\S+)           # a quoted value may contain spaces
-    | (://)(?:[^/\s:]*:\S*|[^/\s]+)(?=@)     # a URL's login; only its password may contain a slash
+    | (://)(?![^/\s:@]*:\d+[/?\#])          # a URL that does not begin with a host and a port
+      (?:[^/\s:]*:\S*|[^/\s]+)(?=@)          # its login; only the password may contain a slash
     """,
     re.VERBOSE,
 )
@@ -62,7 +63,7 @@ class Retention(StrEnum):
     ACCESS = "access"
     """Exec, file copies, reads of credentials, and requests to an engine."""
     REJECTIONS = "rejections"
-    """Requests that had no effect."""
+    """Requests that had no effect, and renewals of logins."""
     USER_CHANGES = "user-changes"
     """CHANGES of users without the admin role. The leader moves their records here."""
     USER_ACCESS = "user-access"

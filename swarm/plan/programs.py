@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Collection, Iterable
 
@@ -15,6 +16,8 @@ PREFIX_MIN = 2
 """Fewer characters are treated as a mistake, not as the beginning of an id."""
 TEXT_MAX = 200
 """Characters of a command that its event keeps."""
+_SCRIPT_OPTION = re.compile(r"-[aeiluvx]{0,7}c[aeiluvx]{0,7}")
+"""A shell's `-c`, possibly combined with other options, as in `-euc`."""
 
 
 def runs(task: Task) -> bool:
@@ -60,7 +63,7 @@ def command_text(command: Iterable[str]) -> str:
     for argument in command:
         # In `sh -c 'PASSWORD=x psql'`, the rest of the argument is a command and must stay visible.
         text += " " + shlex.quote(mask_credentials(argument) if is_script else mask_argument(argument))
-        is_script = argument in ("-c", "-ec", "-lc")
+        is_script = _SCRIPT_OPTION.fullmatch(argument) is not None or (is_script and argument == "--")
         if len(text) > TEXT_MAX + 1:
             break
     return cut(text[1:], TEXT_MAX)

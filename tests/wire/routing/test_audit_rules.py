@@ -67,6 +67,11 @@ def test_arguments_decide_the_action_and_its_timing(message: object, action: str
         (("x" * 170, "https://me:" + "horse" * 10 + "@host"), "x" * 170 + " 'https://***@host'"),
         (("curl", "https://me:" + "horse" * 1000 + "@host"), "curl 'https://***...'"),
         (("curl", "https://host/@scope/a"), "curl https://host/@scope/a"),
+        (("curl", "http://host:5000/app@sha256:ab"), "curl http://host:5000/app@sha256:ab"),
+        (("curl", "http://host:80?to=a@b"), "curl 'http://host:80?to=a@b'"),
+        (("curl", "http://me:1234@host/a"), "curl 'http://***@host/a'"),
+        (("sh", "-euc", "PGPASSWORD=x psql"), "sh -euc 'PGPASSWORD=*** psql'"),
+        (("sh", "-c", "--", "TOKEN=x rm -r a"), "sh -c -- 'TOKEN=*** rm -r a'"),
     ],
 )
 def test_arguments_are_masked_before_they_are_joined_and_cut(command: tuple[str, ...], expected: str) -> None:
