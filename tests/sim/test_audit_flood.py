@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -14,6 +16,7 @@ from swarm.model.store import audit_table
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.people import RenewLogin
 from swarm.wire.messages.programs import RunProgram
 from swarm.wire.messages.secrets import CreateFile
 from tests.actors.engine_api.people.laptops import log_in
@@ -60,3 +63,25 @@ def test_flooding_deployer_is_refused_and_evicts_nothing(monkeypatch: pytest.Mon
     for retention in set(Retention) - {Retention.REJECTIONS}:
         monkeypatch.setitem(audit_table.LIMITS, retention, audit_table.Limit(LIMIT, 1 << 20))
     assert run_world("flood", story).violations == []
+
+
+def test_viewers_renewals_take_no_space_from_exec_and_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run(*arguments: object) -> None:
+        pass
+
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=0)
+        await world.ask("m1", CreateService(build_spec("shop_web")))
+        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        for number in range(4):
+            async with (await log_in(world, f"vic{number}", Access.VIEWER)).link() as link:
+                for _ in range(LIMIT // 2):
+                    with suppress(SwarmError):  # the request is recorded before it is found to be malformed
+                        await link.ask(RenewLogin(b""), timeout_s=ASK_S)
+        assert await read_log(world, action="user.renew-login", results=(AuditResult.ALLOWED,))
+        async with anna.link() as link, link.stream(RunProgram("shop_web", Copy("/a"), "s")) as inlet:
+            assert [item async for item in inlet] == []
+
+    monkeypatch.setattr(Exec, "_run", run)
+    monkeypatch.setitem(audit_table.LIMITS, Retention.USER_ACCESS, audit_table.Limit(LIMIT, 1 << 20))
+    assert run_world("renewals", story).violations == []

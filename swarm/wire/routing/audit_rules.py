@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 from typing import Any, Final, TypeAlias
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from swarm.executors.programs import Copy, Program
 from swarm.model.audit import LOGIN, Retention
@@ -142,7 +142,8 @@ AUDITED: Final[Mapping[str, Rule]] = {
     "node.stop": lambda m: _effect("node.stop"),
     "people.login": lambda m: _change(LOGIN),
     "people.remove": lambda m: _change("user.remove", *m.names),
-    "people.renew": lambda m: describe_access("user.renew-login"),
+    # Even a viewer can renew at will, so renewals must not take the protected space that exec and copies need.
+    "people.renew": lambda m: evolve(describe_access("user.renew-login"), retention=Retention.REJECTIONS),
     "people.write": _describe_user,
     "rebalancer.begin": lambda m: _change("service.rebalance", m.service),
     "rebalancer.call_off": lambda m: _change("task.cancel-move", m.task_id),
