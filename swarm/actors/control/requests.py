@@ -22,7 +22,7 @@ from swarm.model.changes import Group
 from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
 from swarm.runtime.actor import Actor
-from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
+from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, unwrapping_refusals
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.routing.audit_trail import author_of as author_of
@@ -169,7 +169,8 @@ class OperatorsActor(Actor):
 
         async def counted() -> R:
             try:
-                return await function(*args)
+                with unwrapping_refusals():
+                    return await function(*args)
             except SwarmError:
                 raise
             except Exception as bug:
@@ -190,7 +191,8 @@ class OperatorsActor(Actor):
 
         async def guarded() -> None:
             try:
-                await function(*args)
+                with unwrapping_refusals():
+                    await function(*args)
             except SwarmError:
                 raise
             except Exception as bug:
