@@ -8,11 +8,14 @@ from attrs import evolve
 from swarm.model.changes import Create
 from swarm.model.ids import Instant, RevisionNumber, ServiceId
 from swarm.model.objects import Revision
+from swarm.model.people import Quota
 from swarm.model.specs import Autoscale, ContainerSpec, Dependency, Port, Schedule, ServiceSpec, TaskSpec
 from swarm.model.states import EndpointMode, PublishMode
 from swarm.model.versions import (
+    ACCESS_CONTROL,
     AT_MOST_ONE,
     DEVICES,
+    FIRST_VERSION,
     SCHEDULES,
     START_ORDER,
     group_version,
@@ -20,6 +23,7 @@ from swarm.model.versions import (
     spec_version,
 )
 from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.people import WritePerson
 
 SPEC = ServiceSpec("web", TaskSpec(ContainerSpec("nginx", devices=("/dev/fuse:/dev/fuse:rwm",))))
 
@@ -57,3 +61,8 @@ def test_only_managers_need_to_know_what_tasks_wait_for(spec: ServiceSpec) -> No
 
 def test_only_nodes_that_can_stop_a_task_by_themselves_get_one_that_never_runs_twice() -> None:
     assert spec_version(evolve(SPEC, at_most_one=True)) == AT_MOST_ONE
+
+
+def test_quota_is_not_sent_to_a_leader_that_would_ignore_it() -> None:
+    assert message_version(WritePerson("anna", is_new=False, quota=Quota(tasks=1))) == ACCESS_CONTROL
+    assert message_version(WritePerson("anna", is_new=False)) == FIRST_VERSION
