@@ -89,7 +89,8 @@ class Endpoint:
         stack = self.stack.casefold()
         inferred = infer_stack(self.service, stack)
         if not is_host and self.is_of(name):
-            # By their names, `web_canary` is in the stack `web`, and so is `web`.
+            # A service `web` without a stack also counts as part of the stack `web`, so that the service `web_canary`
+            # may use `web` as an alias.
             return Claim(stack, order, is_service=True, name_stacks=(inferred,) if inferred else ("", name))
         is_restricted = name in map(str.casefold, self.restricted_hosts if is_host else self.restricted_aliases)
         # The services of stacks have an underscore in their names, and outside hosts have dots.

@@ -50,7 +50,8 @@ class Claim:
     is_standalone: bool = False
     """Whether the name is that of a container that is not a task. It counts only if no task on the network has it."""
     name_stacks: tuple[str, ...] = ()
-    """The stacks that the service's name puts it in; "" for none. An alias shares a service's name if they have one in common."""
+    """The stacks that the service belongs to, judging by its name; "" stands for no stack. An alias may answer together
+    with a service of the same name only if their claims have a stack in common."""
 
     def is_visible_to(self, stack: str) -> bool:
         """Return whether the claim applies to containers of this case-folded stack."""
