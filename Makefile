@@ -93,7 +93,8 @@ coverage: $(STAMP)
 	$(BIN)/python -m coverage combine -q .coverage.decides .coverage.carries
 	$(BIN)/python -m coverage json -q -o - | $(BIN)/python -m tests.covered
 
-.coverage.decides: COVERING := tests/raft tests/plan tests/actors/control/test_volume_directories.py
+.coverage.decides: COVERING := tests/raft tests/plan \
+	$(patsubst %,tests/actors/control/test_%.py,authorization quotas volume_directories)
 .coverage.carries: COVERING := tests/wire tests/runtime tests/sim/test_seeds.py
 .coverage.decides .coverage.carries: $(STAMP)
 	$(BIN)/python -m coverage run --data-file $@ -m pytest -q $(COVERING)
