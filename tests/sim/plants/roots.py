@@ -22,6 +22,7 @@ from swarm.wire.messages.roots import RotateRoot
 
 Patch = tuple[Any, Any, Any]
 TIMES = 4
+ROUND_S = 180.0
 MOVES_S = 10.0
 """Seconds in which a manager moves to a new root, and an absent worker is noticed."""
 
@@ -80,20 +81,29 @@ async def replaced_in_trouble(world: World) -> None:
     await world.boot(3, 2)
     await world.converge(60, stays_s=1.0)
     for number in range(TIMES):
-        name = ("m3", "w1", "w2")[world.entropy.integer(0, 2)]  # the other managers are enough
-        await world.crash(name)
-        await _rotate(world, ("m1", "m2")[number % 2])
-        await trio.sleep(world.entropy.uniform(0.0, 20.0))
-        if number % 2:  # a new machine with a token that is printed now
-            await remove(world, world.nodes[name].node_id)
-            world.replace(name)
-            world.start(name)
-            await world.nodes[name].ready.wait()
-        else:
-            world.start(name)
-        if world.entropy.integer(0, 1):
-            await trio.sleep(world.entropy.uniform(0.0, 5.0))
+        # The steps retry without end, and a cluster whose managers trust different roots never has a leader again.
+        with trio.move_on_after(ROUND_S) as deadline:
+            await _replace_root_without_one_node(world, number)
+        if deadline.cancelled_caught:
+            world.checkers.fail(f"replacement {number + 1} of the root has not ended after {ROUND_S:g} s")
+            return
     await world.converge(120)
+
+
+async def _replace_root_without_one_node(world: World, number: int) -> None:
+    name = ("m3", "w1", "w2")[world.entropy.integer(0, 2)]  # the other managers are enough
+    await world.crash(name)
+    await _rotate(world, ("m1", "m2")[number % 2])
+    await trio.sleep(world.entropy.uniform(0.0, 20.0))
+    if number % 2:  # a new machine with a token that is printed now
+        await remove(world, world.nodes[name].node_id)
+        world.replace(name)
+        world.start(name)
+        await world.nodes[name].ready.wait()
+    else:
+        world.start(name)
+    if world.entropy.integer(0, 1):
+        await trio.sleep(world.entropy.uniform(0.0, 5.0))
 
 
 async def _rotate(world: World, through: str) -> None:
