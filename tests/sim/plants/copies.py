@@ -142,7 +142,7 @@ PLANTS: dict[Callable[[], list[Patch]], str] = {
     rollback_removes_at_most_one: "38",
     replica_outlives_its_rule: "4",
     stop_leaves_a_container_paused: "9",
-    long_pause_is_retried: "4",
+    long_pause_is_retried: "22",
     early_target_reports_an_error: "2",
 }
 """Each with a seed that has found it."""
