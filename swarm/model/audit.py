@@ -33,8 +33,8 @@ _CREDENTIAL: Final = re.compile(
     (SWARM-1-|SWMKEY-1-|{_KEY})
     (?!\*\*\*'?(?:\s|$))                     # not masked already, in a quoted argument
     (?:(?:"[^"]*"|'[^']*')\S*|\S+)           # a quoted value may contain spaces
-    | (://)(?![^/\s:@]*:\d+[/?\#])          # a URL that does not begin with a host and a port
-      (?:[^/\s:]*:\S*|[^/\s]+)(?=@)          # its login; only the password may contain a slash
+    | (://)(?:[^/\s:]*:\S*|[^/\s]+)          # a URL's login; only its password may contain a slash
+      (?=@(?!sha256:))                       # in host:5000/app@sha256:..., the @ ends no login
     """,
     re.VERBOSE,
 )

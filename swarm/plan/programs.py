@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Collection, Iterable
 
@@ -16,8 +15,6 @@ PREFIX_MIN = 2
 """Fewer characters are treated as a mistake, not as the beginning of an id."""
 TEXT_MAX = 200
 """Characters of a command that its event keeps."""
-_SCRIPT_OPTION = re.compile(r"-[aeiluvx]{0,7}c[aeiluvx]{0,7}")
-"""A shell's `-c`, possibly combined with other options, as in `-euc`."""
 
 
 def runs(task: Task) -> bool:
@@ -59,11 +56,14 @@ def command_text(command: Iterable[str]) -> str:
 
     Masking comes first: joining loses the end of an argument, and cutting may remove the `@` after a URL's login.
     """
-    text, is_script = "", False
+    text, is_shell, is_script = "", False, False
     for argument in command:
         # In `sh -c 'PASSWORD=x psql'`, the rest of the argument is a command and must stay visible.
         text += " " + shlex.quote(mask_credentials(argument) if is_script else mask_argument(argument))
-        is_script = _SCRIPT_OPTION.fullmatch(argument) is not None or (is_script and argument == "--")
+        if argument.startswith("-"):  # a shell's -c may be combined with other options, or followed by them
+            is_script |= argument == "-c" or (is_shell and "c" in argument and not argument.startswith("--"))
+        else:
+            is_shell, is_script = is_shell or argument.endswith("sh"), False
         if len(text) > TEXT_MAX + 1:
             break
     return cut(text[1:], TEXT_MAX)
