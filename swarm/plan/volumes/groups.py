@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from swarm.model.ids import Slot
+from swarm.model.ids import ServiceId, Slot
 from swarm.model.mounts import volume_names
 from swarm.model.objects import Service, Volume
 from swarm.model.store.view import StoreView
+
+_Expanded = dict[tuple[ServiceId, Slot], frozenset[str]]
+"""A cache of the volume names of each slot."""
 
 
 def group_of(view: StoreView, volume: Volume) -> tuple[Volume, ...]:
@@ -21,14 +24,19 @@ def find_colocated_names(view: StoreView, start: Iterable[str]) -> set[str]:
     """Return these volume names, and all others that a task mounts together with one of the result."""
     names = set(start)
     new = sorted(names)
+    # A service with n volumes is met n times, so its mounts are expanded and merged only once.
+    expanded: _Expanded = {}
+    merged: set[frozenset[str]] = set()
     while new:
-        for _, found in _find_uses(view, new.pop()):
-            new += found - names
-            names |= found
+        for _, found in _find_uses(view, new.pop(), expanded):
+            if found not in merged:
+                merged.add(found)
+                new += found - names
+                names |= found
     return names
 
 
-def _find_uses(view: StoreView, name: str) -> Iterator[tuple[Service, frozenset[str]]]:
+def _find_uses(view: StoreView, name: str, expanded: _Expanded) -> Iterator[tuple[Service, frozenset[str]]]:
     """Yield the service and all volumes of each slot that mounts this one."""
     for id, candidates in view.volumes.find_candidates(name).items():
         if (service := view.service(id)) is None:
@@ -36,13 +44,16 @@ def _find_uses(view: StoreView, name: str) -> Iterator[tuple[Service, frozenset[
         existing = view.slots_of_service(id)
         slots = existing if candidates is None else [slot for slot in candidates if slot in existing]
         for slot in {Slot(1), *slots}:
-            if name in (names := volume_names(service.spec, id, slot)):
-                yield service, frozenset(names)
+            if (id, slot) not in expanded:
+                expanded[id, slot] = frozenset(volume_names(service.spec, id, slot))
+            if name in expanded[id, slot]:
+                yield service, expanded[id, slot]
 
 
 def services_using(view: StoreView, *names: str) -> list[Service]:
     """Return the services whose current spec mounts one of these volumes in some slot, sorted by id."""
-    found = {service.id: service for name in names for service, _ in _find_uses(view, name)}
+    expanded: _Expanded = {}
+    found = {service.id: service for name in names for service, _ in _find_uses(view, name, expanded)}
     return [found[id] for id in sorted(found)]
 
 
