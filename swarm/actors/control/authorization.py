@@ -108,7 +108,7 @@ def _check_new_content(view: StoreView, person: Person, file: ClusterFile) -> No
 def _check_replication(view: StoreView, person: Person, volume: Volume) -> None:
     stored = view.volumes.named(volume.name)
     if volume.copies.rule != (CopyRule() if stored is None else stored.copies.rule):
-        _refuse_replication(person, find_linked_foreign_volume(view, person, volume.name))
+        _refuse_replication(person, find_linked_foreign_volume(view, person, [volume.name]))
 
 
 def _refuse_replication(person: Person, foreign: str) -> None:

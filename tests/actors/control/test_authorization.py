@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from attrs import evolve
 
@@ -40,11 +42,12 @@ from swarm.model.specs import (
 from swarm.model.states import FileKind, NetworkMode, Role, TaskState
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.doctor.access_findings import find_excess_privileges
+from swarm.plan.volumes import groups
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.driver_volumes import CreateDriverVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.programs import RunProgram
-from swarm.wire.messages.secrets import CreateFile
+from swarm.wire.messages.secrets import CreateFile, InspectFile
 from swarm.wire.messages.volumes import SetCopies
 from tests.actors.control.deployers import ADMIN, ANNA, BIND, DEPLOYER, Cluster, build
 from tests.actors.control.world import NOW
@@ -150,6 +153,20 @@ def test_deployer_cannot_change_the_tasks_of_a_service_with_root_access(cluster,
     cluster.deploy(DEPLOYER, build(mounts=(BIND,), **change))
 
 
+def test_deployer_with_host_privileges_gets_root_but_not_other_stacks_names(cluster):
+    cluster.set_users(evolve(ANNA, has_power=True))
+    cluster.deploy(DEPLOYER, build(mounts=(BIND,), isolation=Isolation(privileged=True)))
+    for spec in (build("blog_web"), build(task=BLOG_SECRET)):
+        with pytest.raises(SwarmError, match="blog_") as refused:
+            cluster.deploy(DEPLOYER, spec)
+        assert refused.value.code is ErrorCode.DENIED
+
+
+def test_refusal_to_read_a_secret_says_read(cluster):
+    with pytest.raises(SwarmError, match="may not read secret"):
+        permit(cluster.store, ANNA, InspectFile(FileKind.SECRET, "blog_db"))
+
+
 def test_deployer_scales_and_labels_a_service_with_root_access(cluster):
     tool = ServiceSpec("shop_tool", TaskSpec(ProcessSpec(("true",))))
     cluster.deploy(ADMIN, tool)
@@ -239,19 +256,18 @@ def test_replication_rule_cannot_reach_another_stacks_volume(cluster):
     cluster.deploy(DEPLOYER, build("shop_other", mounts=(Mount("/m", "shop_more"),)))
 
 
-def test_replication_rule_cannot_reach_another_stacks_volume_through_a_future_slot(cluster):
-    granted, own = Mount("/b", "blog_db", read_only=True), Mount("/d", "shop_data{{.Task.Slot}}")
-    set_rule(cluster, "shop_logs2")
-    cluster.deploy(ADMIN, build(mounts=(granted,)))
-    assert "blog_db" in refuse(
-        cluster.deploy, DEPLOYER, build(mounts=(granted, Mount("/l", "shop_logs{{.Task.Slot}}")))
-    )
-    cluster.deploy(DEPLOYER, build(mounts=(granted, own)))
-    cluster.deploy(DEPLOYER, build("shop_other", mounts=(own, Mount("/m", "shop_more{{.Task.Slot}}"))))
-    for name in ("shop_data2", "shop_more7"):
-        assert "blog_db" in refuse(set_rule, cluster, name)
-    cluster.deploy(DEPLOYER, build(mounts=(granted,)))
-    set_rule(cluster, "shop_data2")
+def test_rules_of_a_stack_with_a_similar_name_do_not_matter(cluster):
+    cluster.apply(set_copies(cluster.store, SetCopies("shop2_data1", 1, 10.0, may_create=True), NOW))
+    cluster.deploy(DEPLOYER, build(mounts=(Mount("/d", "shop_data{{.Task.Slot}}"),)))
+
+
+def test_replication_check_expands_a_large_service_a_few_times_only(cluster, monkeypatch):
+    own = Mount("/d", "shop_data")
+    set_rule(cluster, "shop_data")
+    cluster.deploy(ADMIN, build("backup", mounts=(own, *(Mount(f"/{n}", f"blog_{n}") for n in range(50)))))
+    monkeypatch.setattr(groups, "volume_names", expand := Mock(wraps=groups.volume_names))
+    cluster.deploy(DEPLOYER, build(mounts=(own,)))
+    assert 0 < expand.call_count <= 3
 
 
 @pytest.mark.parametrize("foreign", ["art_db", "zoo_db"])
