@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -11,7 +13,9 @@ from swarm.executors.programs import Program
 from swarm.model.people import Access
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import run_world
-from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.control import CreateService, FollowLogs
+from swarm.wire.messages.events import FollowEvents
+from swarm.wire.messages.people import RemovePeople, WritePerson
 from swarm.wire.messages.programs import RunProgram
 from tests.actors.engine_api.people.laptops import log_in
 from tests.sim.test_audit import build_spec
@@ -48,4 +52,39 @@ def test_refusal_inside_an_exception_group_is_not_reported_as_a_bug(monkeypatch)
         assert refused.value.code is ErrorCode.DENIED
 
     monkeypatch.setattr(writes, "create_service", refuse)
+    assert run_world("1", story).violations == []
+
+
+@pytest.mark.parametrize("change", [RemovePeople(("anna",)), WritePerson("anna", is_new=False, revokes=True)])
+@pytest.mark.parametrize(
+    "stream", [RunProgram("shop_web", Program(("sh",)), "s"), FollowLogs("shop_web", follow=True), FollowEvents()]
+)
+def test_revocation_ends_open_streams_within_a_second(monkeypatch, change, stream):
+    async def run_forever(*arguments):
+        await trio.sleep_forever()
+
+    async def story(world):
+        await world.boot(managers=2, workers=0)
+        await world.ask("m1", CreateService(build_spec("shop_web")))
+        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        await trio.sleep(1)  # until the follower knows the login
+        ended = trio.Event()
+
+        async def follow():
+            async with anna.link("m2") as link:
+                with suppress(SwarmError):
+                    async with link.stream(stream) as inlet:
+                        async for _ in inlet:
+                            pass
+                ended.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(follow)
+            await trio.sleep(5)
+            assert not ended.is_set()
+            await world.ask("m1", change, to="people")
+            await trio.sleep(1)
+            assert ended.is_set()
+
+    monkeypatch.setattr(exec.Exec, "_run", run_forever)
     assert run_world("1", story).violations == []

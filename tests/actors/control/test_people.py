@@ -57,6 +57,12 @@ def test_what_is_refused(request_: WritePerson, code: ErrorCode) -> None:
     assert caught.value.code is code
 
 
+def test_refusal_of_a_long_name_is_short() -> None:
+    with pytest.raises(SwarmError) as caught:
+        written((), WritePerson("x" * 100_000), NOW, "m1")
+    assert len(caught.value.text) < 300
+
+
 def test_a_token_lets_in_its_person_until_it_ends() -> None:
     entropy = SeededEntropy(1)
     key = new_key(entropy.bytes(KEY_RANDOM_BYTES))
