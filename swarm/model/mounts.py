@@ -109,10 +109,13 @@ def strip_digits(name: str) -> str:
     return _DIGITS.sub("", name)
 
 
-def guess_slots(source: str, name: str) -> set[Slot] | None:
-    """Return a superset of the slots for which `source` yields this volume name; None if it may be any slot."""
-    if not _SLOT_PLACEHOLDER.search(source) or not is_plain_template(source):
-        return None
+def reveals_slot(source: str) -> bool:
+    """Return whether each name that a source yields contains the number of its slot."""
+    return _SLOT_PLACEHOLDER.search(source) is not None and is_plain_template(source)
+
+
+def guess_slots(name: str) -> set[Slot]:
+    """Return a superset of the slots that this volume name can belong to, if its source `reveals_slot`."""
     # The slot number may adjoin other digits, as in `pg17{{.Task.Slot}}`.
     return {
         Slot(int(digits[start : start + length]))

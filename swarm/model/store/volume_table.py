@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from swarm.model.ids import ServiceId, Slot
-from swarm.model.mounts import guess_slots, is_plain_template, local_volumes, strip_digits, volume_names
+from swarm.model.mounts import guess_slots, is_plain_template, local_volumes, reveals_slot, strip_digits, volume_names
 from swarm.model.objects import Revision, Volume
 from swarm.model.specs import ContainerSpec
 from swarm.model.store.driver_volumes import DriverVolumeTable
@@ -16,7 +16,7 @@ from swarm.model.store.users import Users, put_user
 class VolumeTable:
     """All volumes whose place is known."""
 
-    __slots__ = ("_followers", "_stems", "_templates", "_users", "_volumes", "of_drivers")
+    __slots__ = ("_followers", "_stems", "_stems_with_slot", "_templates", "_users", "_volumes", "of_drivers")
 
     def __init__(self) -> None:
         self._volumes: dict[str, Volume] = {}
@@ -27,6 +27,8 @@ class VolumeTable:
         """Those of them whose source has placeholders."""
         self._stems: Users[str | None] = {}
         """The same revisions, by their volumes' names without digits. Under None if a template may yield any name."""
+        self._stems_with_slot: Users[str | None] = {}
+        """Holds a revision in place of `_stems` if the names of all its templates contain the slot's number."""
         self._followers: Users[str] = {}
         """Revisions with volumes whose tasks have the network of another service's, by the name of that one in lower case."""
         self.of_drivers = DriverVolumeTable()
@@ -54,13 +56,12 @@ class VolumeTable:
 
         The result is a superset, which saves expanding the templates of every slot in the cluster.
         """
-        found: dict[ServiceId, set[Slot] | None] = {revision.service_id: None for revision in self.users(name)}
-        for stem in (strip_digits(name), None):
-            for revision in self._stems.get(stem, {}).values():
-                for source in local_volumes(revision.spec):
-                    if "{{" in source:
-                        known, slots = found.get(revision.service_id, set()), guess_slots(source, name)
-                        found[revision.service_id] = None if known is None or slots is None else known | slots
+        stem = strip_digits(name)
+        found: dict[ServiceId, set[Slot] | None] = {
+            revision.service_id: guess_slots(name) for revision in self._stems_with_slot.get(stem, {}).values()
+        }
+        for revision in (*self.users(name), *self._stems.get(stem, {}).values(), *self._stems.get(None, {}).values()):
+            found[revision.service_id] = None
         return dict(sorted(found.items()))
 
     def sources(self) -> Collection[str]:
@@ -89,8 +90,10 @@ class VolumeTable:
         sources, runtime = local_volumes(revision.spec), revision.spec.task.runtime
         if sources and type(runtime) is ContainerSpec:
             put_user(self._users, sources, revision, is_stored=is_stored)
-            put_user(self._templates, [source for source in sources if "{{" in source], revision, is_stored=is_stored)
-            put_user(self._stems, _find_stems(revision), revision, is_stored=is_stored)
+            templates = [source for source in sources if "{{" in source]
+            put_user(self._templates, templates, revision, is_stored=is_stored)
+            stems = self._stems_with_slot if all(map(reveals_slot, templates)) else self._stems
+            put_user(stems, _find_stems(revision), revision, is_stored=is_stored)
             if companion := runtime.isolation.companion:
                 put_user(self._followers, [companion.casefold()], revision, is_stored=is_stored)
 
