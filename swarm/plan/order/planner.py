@@ -79,10 +79,12 @@ class OrderPlanner:
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Watched, Iterable[str]]:
         """Start with all services that come after others, and with a key that only has the time noted."""
-        return Watched(aside=frozenset(aside)), [
-            BEGIN,
-            *(service.id for service in view.services() if service.spec.after),
-        ]
+
+        def may_wait(service: Service) -> bool:
+            # A waiting task keeps the dependencies of its own revision, which the service may have dropped since.
+            return bool(service.spec.after) or any(one.spec.after for one in view.revisions_of(service.id))
+
+        return Watched(aside=frozenset(aside)), [BEGIN, *(one.id for one in view.services() if may_wait(one))]
 
     def dirty(self, event: Event, memory: Watched) -> Iterable[str]:
         """Services whose tasks got ready to start, and those that wait for what has changed."""

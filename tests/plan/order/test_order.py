@@ -427,3 +427,16 @@ def test_a_lost_node_with_a_global_service_keeps_nobody_back(mine: bool) -> None
     world.pass_time(600)
     (new,) = world.running()
     assert new.id != web.id and world.store.spec_of(new) == world.service().spec
+
+
+def test_new_leader_releases_tasks_that_wait_for_a_dependency_of_an_earlier_revision() -> None:
+    world = World("a")
+    world.create(after("web", "db"))
+    world.run()
+    world.declare(spec("web"))
+    world.run()
+    assert waits(world)
+    world.new_leader()
+    world.create(spec("db"))
+    world.pass_time(LED_S + REPORT_S)
+    assert world.running("web")
