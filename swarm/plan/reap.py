@@ -1,7 +1,8 @@
 """The reaper: the only planner that deletes records of tasks, revisions and files, once nothing can need them.
 
 - A task that is to be removed is deleted once it cannot be running: it never got a node, it has ended, or its node is
-  gone or down. (A node that comes back receives its full set of tasks, and stops all others.)
+  gone or down. (A node that comes back receives its full set of tasks, and stops all others.) On a down node, a task
+  stays until it has ended if its successor or an automatic volume failover has to wait for that.
 - Task history is deleted when a slot has more tasks than the limit, oldest first. Three kinds of tasks stay: those that
   may still run, those whose end the orchestrator has not handled yet, and the newest one, which says whether the slot
   is finished.
@@ -32,6 +33,7 @@ from swarm.plan.order.planner import OrderPlanner
 from swarm.plan.scaled import AUTHOR as SCALING
 from swarm.plan.services.keys import EVERYTHING, PlanKey, node_key, parse_key, slot_id_of, slot_key, tasks_of
 from swarm.plan.services.revise import same_but_for_login
+from swarm.plan.volumes.failover import delays_automatic_failover
 
 CHANGES_A_PLAN = 2_000
 """Most deletions in one call: a few milliseconds."""
@@ -230,7 +232,7 @@ def _is_gone(view: StoreView, task: Task) -> bool:
     node, spec = view.node(task.node_id), view.spec_of(task)
     if spec is not None and spec.at_most_one:
         return node is None  # its slot's next task waits for its end
-    return node is None or node.status.state is NodeState.DOWN
+    return node is None or (node.status.state is NodeState.DOWN and not delays_automatic_failover(view, task))
 
 
 def _is_history(task: Task) -> bool:

@@ -18,6 +18,7 @@ from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.placement import find_blocking_problem, find_usable_homes
 from swarm.plan.volumes.readiness import Problem, advise_promotion
 from swarm.plan.volumes.replication import common_copies, rule_of
+from swarm.plan.volumes.users import unfinished_tasks
 from swarm.plan.wording import listed
 
 
@@ -84,7 +85,10 @@ def _loss(view: StoreView, volume: Volume, now: Instant) -> Loss:
     if rule_of(group).on_loss is OnLoss.COPY and is_too_old(view, group, usable):
         text += f", which is more than --copy-max-age allows ({span(rule_of(group).effective_max_age_s)})"
     elif rule_of(group).on_loss is OnLoss.COPY:
-        return Loss(f"{text}, from which it starts once {where} has surely ended its tasks", "")
+        text += f", from which it starts once {where} has surely ended its tasks"
+        specs = [view.spec_of(task) for one in group for task in unfinished_tasks(view, one.name)]
+        if all(spec is not None and spec.at_most_one for spec in specs):
+            return Loss(text, "")  # their leases expire without an operator
     return Loss(
         text, f"bring node {where} back; or, if it is off, run `swarm node fence {where}`, and it starts from the copy"
     )

@@ -18,14 +18,15 @@ from attrs import evolve
 from swarm.model.changes import Group, Update
 from swarm.model.copies import Copy, LostData, OnLoss, Recovery
 from swarm.model.ids import Ids, Instant, NodeId
-from swarm.model.objects import Home, Node, Volume
+from swarm.model.mounts import volume_names
+from swarm.model.objects import Home, Node, Task, Volume
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volume_markers import Promotion, PromotionSource
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.directories import find_snapshot, node_of, writes_markers
-from swarm.plan.volumes.groups import group_of
+from swarm.plan.volumes.groups import find_colocated_names, group_of
 from swarm.plan.volumes.promotion import derive_from_choice, replace_homes
 from swarm.plan.volumes.readiness import find_problem
 from swarm.plan.volumes.replication import common_copies, rule_of
@@ -86,6 +87,17 @@ def _is_free(view: StoreView, volume: Volume, on_loss: OnLoss) -> bool:
     node = node_of(view, home)
     is_off = home.is_given_up if node is None else is_fenced(node) or on_loss is OnLoss.COPY
     return is_off and not unfinished_tasks(view, volume.name)
+
+
+def delays_automatic_failover(view: StoreView, task: Task) -> bool:
+    """Return whether the task mounts a volume with `--on-loss copy`.
+
+    The record of such a task must be kept until the task has ended: it is all that tells the failover that a node which
+    is only cut off may still be writing.
+    """
+    spec = view.spec_of(task)
+    names = find_colocated_names(view, () if spec is None else volume_names(spec, task.service_id, task.slot))
+    return any(volume.copies.rule.on_loss is OnLoss.COPY for volume in filter(None, map(view.volumes.named, names)))
 
 
 def newest(view: StoreView, group: Sequence[Volume]) -> Copy | None:

@@ -108,7 +108,25 @@ def test_without_leases_on_loss_copy_waits_for_a_word_too() -> None:
     world.go_on(600)
     assert world.homes() == [home] and world.volume().copies.recovery is None
     found = why(world)
-    assert found is not None and "surely ended" in found.text
+    assert found is not None and "surely ended" in found.text and f"swarm node fence {home}" in found.advice
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_removing_a_task_on_the_lost_node_does_not_allow_an_automatic_failover(is_removed: bool) -> None:
+    world, home, other = copied(on_loss=OnLoss.COPY)
+    world.set_node(home, state=NodeState.DOWN)  # it is only cut off, and its task has no lease
+    if is_removed:
+        world.remove("db")
+    else:
+        world.scale(0, "db")
+    world.go_on()
+    protected = evolve(database(image="3"), at_most_one=True)
+    (world.create if is_removed else world.declare)(protected)
+    world.go_on()
+    assert world.homes() == [home] and world.volume().copies.recovery is None
+    world.fence(home)
+    world.go_on()
+    assert world.where() == [other] and not world.store.tasks_of_node(NodeId(home))
 
 
 def test_a_volume_that_nobody_waits_for_stays_where_it_is() -> None:
