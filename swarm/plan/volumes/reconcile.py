@@ -44,7 +44,12 @@ from swarm.plan.volumes.directories import (
 )
 from swarm.plan.volumes.failover import LOST_MAX, name_lost_volume
 from swarm.plan.volumes.groups import group_of, services_using
-from swarm.plan.volumes.readiness import check_verification, find_problem, is_adoptable_after_restore
+from swarm.plan.volumes.readiness import (
+    check_verification,
+    find_problem,
+    find_unreported_nodes,
+    is_adoptable_after_restore,
+)
 from swarm.plan.volumes.replication import rule_of
 
 
@@ -119,9 +124,12 @@ def _discover_home(view: StoreView, volume: Volume) -> Volume:
     if not volume.removed_id:
         # The data was created after a backup, or comes from another cluster. Tasks wait for it even if only traces are left.
         newest = newest_generations(reported_generations(volume))
-        if not primaries:
-            return evolve(volume, homes=(Home(NO_NODE, generation=newest[0]),), is_unlisted=False) if newest else volume
-        return evolve(volume, homes=(_build_home(view, primaries[0]),), is_unlisted=False)
+        if not newest:
+            return volume
+        home = _build_home(view, primaries[0]) if primaries else Home(NO_NODE, generation=newest[0])
+        # After a restore, the first node to report need not have the newest data.
+        verification = Verification() if find_unreported_nodes(view) else volume.verification
+        return evolve(volume, homes=(home,), is_unlisted=False, verification=verification)
     # `swarm volume rm` permits an empty start, so the old data is used only if that does not keep the service waiting.
     for directory in primaries:
         node, generation = view.node(directory.node_id), directory.marker.generation

@@ -24,6 +24,7 @@ from swarm.plan.volumes.migration import ERROR_GRACE_S, FINAL_PASS_S_MIN, FIRST_
 from swarm.plan.volumes.placement import stop_misplaced_tasks
 from swarm.plan.volumes.reconcile import reconcile
 from swarm.plan.volumes.replication import give_up_round
+from swarm.plan.volumes.restore import require_verification
 from swarm.runtime.errors import SwarmError
 from tests.plan.volumes.marker_world import (
     INCOMING,
@@ -223,6 +224,22 @@ def test_restored_volume_waits_for_a_replica_holder_that_is_down():
     world.set_node("w2", state=NodeState.READY)
     world.pass_time(30)
     assert world.where() == ["w2"] and world.marker("w1") is None, "the former primary is set aside"
+
+
+def test_volume_that_is_newer_than_the_backup_waits_for_all_reports_after_the_first():
+    world = MarkerWorld("w1 w2")
+    world.run()
+    world.apply(require_verification(world.store))
+    former = start_generation("former")
+    world.put("w1", Marker(PRIMARY, former))
+    world.put("w2", Marker(PRIMARY, derive_generation("failover", [former], ())))
+    world.silent.add("w2")
+    world.create(database())
+    world.pass_time(30)
+    assert world.where() == [] and "waiting for a report from w2" in world.problem()
+    world.silent.clear()
+    world.pass_time(30)
+    assert world.where() == ["w2"]
 
 
 def test_restored_volume_waits_for_a_former_manager_that_held_a_replica():
