@@ -47,7 +47,6 @@ from swarm.plan.volumes.groups import group_of, services_using
 from swarm.plan.volumes.readiness import (
     check_verification,
     find_problem,
-    find_unreported_nodes,
     is_adoptable_after_restore,
 )
 from swarm.plan.volumes.replication import rule_of
@@ -127,9 +126,8 @@ def _discover_home(view: StoreView, volume: Volume) -> Volume:
         if not newest:
             return volume
         home = _build_home(view, primaries[0]) if primaries else Home(NO_NODE, generation=newest[0])
-        # After a restore, the first node to report need not have the newest data.
-        verification = Verification() if find_unreported_nodes(view) else volume.verification
-        return evolve(volume, homes=(home,), is_unlisted=False, verification=verification)
+        # The nodes that have reported so far need not have the newest data, so treat the volume like a restored one.
+        return evolve(volume, homes=(home,), is_unlisted=False, verification=Verification())
     # `swarm volume rm` permits an empty start, so the old data is used only if that does not keep the service waiting.
     for directory in primaries:
         node, generation = view.node(directory.node_id), directory.marker.generation

@@ -226,7 +226,8 @@ def test_restored_volume_waits_for_a_replica_holder_that_is_down():
     assert world.where() == ["w2"] and world.marker("w1") is None, "the former primary is set aside"
 
 
-def test_volume_that_is_newer_than_the_backup_waits_for_all_reports_after_the_first():
+def restore_without_the_volume():
+    """Return a restored world in which the volume has failed over from w1 to w2, and w2 does not report."""
     world = MarkerWorld("w1 w2")
     world.run()
     world.apply(require_verification(world.store))
@@ -234,6 +235,22 @@ def test_volume_that_is_newer_than_the_backup_waits_for_all_reports_after_the_fi
     world.put("w1", Marker(PRIMARY, former))
     world.put("w2", Marker(PRIMARY, derive_generation("failover", [former], ())))
     world.silent.add("w2")
+    return world
+
+
+def test_newer_data_of_a_volume_that_the_backup_lacks_is_a_conflict_if_it_turns_up_late():
+    world = restore_without_the_volume()
+    world.set_node("w2", state=NodeState.DOWN)
+    world.create(database())
+    world.pass_time(30)
+    world.silent.clear()
+    world.set_node("w2", state=NodeState.READY)
+    world.pass_time(60)
+    assert world.where() == ["w1"] and "diverged data on w1 and w2" in world.problem()
+
+
+def test_volume_that_is_newer_than_the_backup_waits_for_all_reports_after_the_first():
+    world = restore_without_the_volume()
     world.create(database())
     world.pass_time(30)
     assert world.where() == [] and "waiting for a report from w2" in world.problem()
