@@ -15,6 +15,7 @@ PREFIX_MIN = 2
 """Fewer characters are treated as a mistake, not as the beginning of an id."""
 TEXT_MAX = 200
 """Characters of a command that its event keeps."""
+_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 
 
 def runs(task: Task) -> bool:
@@ -61,9 +62,10 @@ def command_text(command: Iterable[str]) -> str:
         # In `sh -c 'PASSWORD=x psql'`, the rest of the argument is a command and must stay visible.
         text += " " + shlex.quote(mask_credentials(argument) if is_script else mask_argument(argument))
         if argument.startswith("-"):  # a shell's -c may be combined with other options, or followed by them
-            is_script |= argument == "-c" or (is_shell and "c" in argument and not argument.startswith("--"))
+            has_c = "c" in argument and not argument.startswith("--")
+            is_script = (is_script or has_c) if is_shell else argument == "-c"
         else:
-            is_shell, is_script = is_shell or argument.endswith("sh"), False
+            is_shell, is_script = is_shell or argument.rpartition("/")[2] in _SHELLS, False
         if len(text) > TEXT_MAX + 1:
             break
     return cut(text[1:], TEXT_MAX)

@@ -70,6 +70,8 @@ def test_arguments_decide_the_action_and_its_timing(message: object, action: str
         (("curl", "http://host:5000/app@sha256:ab"), "curl http://host:5000/app@sha256:ab"),
         (("psql", "postgres://me:2024#Winter@db/a"), "psql 'postgres://***@db/a'"),
         (("curl", "http://me:7/Kq@host/app@sha256:ab"), "curl 'http://***@host/app@sha256:ab'"),
+        (("./deploy.sh", "-config", "password=a b"), "./deploy.sh -config 'password=***'"),
+        (("mysql", "-c", "-v", "--password=a b"), "mysql -c -v '--password=***'"),
         (("grep", "-ic", "password=a b"), "grep -ic 'password=***'"),
         (("/bin/bash", "-fc", "-e", "TOKEN=x rm -r a"), "/bin/bash -fc -e 'TOKEN=*** rm -r a'"),
         (("sh", "-euc", "PGPASSWORD=x psql"), "sh -euc 'PGPASSWORD=*** psql'"),
