@@ -12,8 +12,8 @@ from collections.abc import Collection, Generator
 from itertools import chain
 from typing import TypeAlias
 
-from swarm.model.ids import Ids, Instant, ServiceId, TaskId
-from swarm.model.objects import Node, Service, Task
+from swarm.model.ids import Ids, Instant, NodeId, ServiceId, TaskId
+from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import HALTED, UNDER_WAY, NodeState, UpdateState
 from swarm.model.store.node_names import node_name
@@ -152,15 +152,20 @@ def tasks_in_slices(view: StoreView, service_id: ServiceId) -> Slices[list[Task]
 def _removal(view: StoreView, service_id: ServiceId, tasks: Collection[Task]) -> ServiceProgress:
     left = [task for task in tasks if not task.status.state.is_terminal]
     text = f"{plural(len(left), 'task')} stopping" if left else "all tasks have stopped"
-    silent = Counter(task.node_id for task in left if _is_silent(view.node(task.node_id)))
-    waits = tuple(f"{count} on {node_name(view, id)}, which does not answer" for id, count in sorted(silent.items()))
+    counts = sorted(Counter(task.node_id for task in left).items())
+    waits = tuple(f"{count} on {absence}" for id, count in counts if (absence := _describe_absence(view, id)))
     if not tasks:
         return ServiceProgress(service_id, "", 0, 0, converged=True, removed=True, text="removed")
     return ServiceProgress(service_id, "", 0, 0, False, text=text, blocked=waits[:BLOCKED_MAX], stopping=len(left))
 
 
-def _is_silent(node: Node | None) -> bool:
-    return node is not None and node.status.state in (NodeState.DISCONNECTED, NodeState.UNKNOWN)
+def _describe_absence(view: StoreView, id: NodeId) -> str:
+    """Return why a node cannot confirm that its tasks have stopped, or an empty string."""
+    node, name = view.node(id), node_name(view, id)
+    if node is not None and node.status.state is NodeState.DOWN:
+        return f"{name}, which is down; if it is off, run `swarm node fence {name}`"
+    is_silent = node is not None and node.status.state in (NodeState.DISCONNECTED, NodeState.UNKNOWN)
+    return f"{name}, which does not answer" if is_silent else ""
 
 
 # --- words ---------------------------------------------------------------------------------------------------------

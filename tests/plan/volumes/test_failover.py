@@ -17,7 +17,7 @@ from swarm.plan.volumes.failover import apply_failover_report, fail_over_to, giv
 from swarm.plan.volumes.replication_planner import CopiesPlanner
 from tests.plan.volumes.replication_world import CopyingWorld, copying
 from tests.plan.volumes.world import database
-from tests.plan.world import nothing_to_do
+from tests.plan.world import nothing_to_do, service_progress
 
 
 def copied(nodes: str = "w1 w2", **rule: object) -> tuple[CopyingWorld, str, str]:
@@ -127,6 +127,18 @@ def test_removing_a_task_on_the_lost_node_does_not_allow_an_automatic_failover(i
     world.fence(home)
     world.go_on()
     assert world.where() == [other] and not world.store.tasks_of_node(NodeId(home))
+
+
+def test_removal_that_waits_for_the_lost_node_names_the_remedy() -> None:
+    world, home, _ = copied(on_loss=OnLoss.COPY)
+    id = world.service("db").id
+    world.set_node(home, state=NodeState.DOWN)
+    world.remove("db")
+    world.go_on()
+    assert f"swarm node fence {home}" in service_progress(world.store, id, world.now).blocked[0]
+    world.fence(home)
+    world.go_on()
+    assert service_progress(world.store, id, world.now).removed
 
 
 def test_a_volume_that_nobody_waits_for_stays_where_it_is() -> None:
