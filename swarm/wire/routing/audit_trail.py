@@ -28,7 +28,6 @@ from swarm.plan.audit.backlog import BATCH_MAX, Backlog, Key, TokenBuckets
 from swarm.runtime.backoff import growing_pause_s
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Ref
-from swarm.wire.authorize import NOT_HERE
 from swarm.wire.local import LOCAL_SOCKET_OF
 from swarm.wire.messages.audit import SubmitRecords
 from swarm.wire.routing.audit_rules import AUDITED, INTERNAL, Operation, Timing, describe_request
@@ -120,9 +119,7 @@ class AuditTrail:
         if audited is not None and audited.is_proposed and error.code in _OUTCOME_UNKNOWN:
             return  # "failed" could be false: if the transaction commits after all, so does its record
         operation = describe_request(tag, message)
-        # Commands try some reads at the node first, and fall back to the user's machine. That is no lack of permission.
-        is_denial = error.code is ErrorCode.DENIED and error.text != NOT_HERE
-        if is_denial or operation.timing is not Timing.NEVER:
+        if error.code is ErrorCode.DENIED or operation.timing is not Timing.NEVER:
             self.record_refusal(caller, operation, error)
 
     async def run(self, caller: Caller, tag: str, message: object, ask: Callable[[Caller], Awaitable[R]]) -> R:

@@ -29,12 +29,12 @@ from swarm.ports.network.net import DialError
 from swarm.runtime.context import localize
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
-from swarm.wire.authorize import authorize
+from swarm.wire.authorize import NOT_HERE, authorize
 from swarm.wire.calls import AnyLink, Incoming
 from swarm.wire.codec import decode_message
 from swarm.wire.mux.frames import CALL_NAMES, TELL, FrameError, peer_of
 from swarm.wire.registry import NODES, At, WireMessage, by_tag
-from swarm.wire.routing.audit_rules import AUDITED, INTERNAL, Operation, describe_request
+from swarm.wire.routing.audit_rules import AUDITED, DENIALS_ONLY, INTERNAL, Operation, describe_request
 from swarm.wire.routing.audit_trail import AuditTrail
 from swarm.wire.routing.delivery import Arrival, LocalDelivery
 from swarm.wire.routing.forwarding import LeaderForwarding, about
@@ -256,6 +256,8 @@ class Router:
 
         Not so the routine traffic of a daemon that was removed or demoted: it retries until it learns of that.
         """
+        if refusal.text == NOT_HERE and declared.tag in DENIALS_ONLY:
+            return  # a command tries some reads at the node first, and then falls back to the user's machine
         is_routine = link.peer.role is PeerRole.MANAGER or link.peer.node_id in self.removed or TELL in declared.kinds
         if not (declared.tag in INTERNAL and link.peer.role in NODES and is_routine):
             self.audit.record_refusal(link.caller, describe_request(declared.tag, None), refusal)
