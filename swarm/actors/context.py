@@ -275,7 +275,7 @@ class NodeContext:
         self.router.audit.connect(self.node_id, self.clock.now, self._find_audit_actor)
 
     def _find_audit_actor(self) -> Ref | None:
-        """Return a way to the leader's actor `audit`. A worker goes through any manager that it is linked to."""
+        """Return a reference to the leader's `audit` actor. A worker routes through any connected manager."""
         if self.router.finds_leaders:
             return self.router.local("audit")
         managers = (link for link in reversed(self.links.all) if link.is_open and link.peer.role is PeerRole.MANAGER)

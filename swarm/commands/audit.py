@@ -70,7 +70,7 @@ def build_row(record: AuditRecord) -> Sequence[str]:
 
 
 def build_document(record: AuditRecord) -> dict[str, object]:
-    """Return a record for programs."""
+    """Return a record as a JSON object."""
     return {
         "at": record.at,
         "user": record.user,

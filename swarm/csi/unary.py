@@ -27,9 +27,9 @@ CODES = (
 ANSWER_BYTES_MAX = 32 << 10
 """The CSI specification limits strings to 128 bytes and maps to 4 KiB. Decoding runs on the event loop, at up to 2 us a byte."""
 RECEIVED_BYTES_MAX = 96 << 10
-"""All frames of one call, so that a plugin cannot keep the node busy with frames that carry no data."""
+"""The size limit for all frames of one call, so that a plugin cannot keep the node busy with empty frames."""
 RECEIVE_BYTES = 4 << 10
-"""Bytes that are parsed in one turn of the event loop: 455 frames at most."""
+"""The number of bytes parsed in one turn of the event loop: 455 frames at most."""
 _STREAM = 1
 
 

@@ -30,13 +30,13 @@ _BRANCH = re.compile(r"[*+{(]|(?<![*+?}(])\?")
 _UNBOUNDED = re.compile(r"\)[*+{]|\(\?[a-zA-Z]*x")
 """A repeated group, or verbose mode, in which a space could hide one. Docker has no verbose mode."""
 VALUES_MAX = 2_000
-"""Values of all keys together. Each is compared with every listed object."""
+"""The maximum number of filter values in a request. Each is compared with every listed object."""
 EXPRESSIONS_MAX = 100
-"""Values of one key that are regular expressions."""
+"""The maximum number of regular expressions for one filter key."""
 _REPETITION_PATHS = 16
 """The number of alternatives that cost as much as one repetition, in a name of 63 characters."""
 PATHS_MAX = _REPETITION_PATHS**BRANCHES_MAX + EXPRESSIONS_MAX
-"""Backtracking paths through all expressions of one key."""
+"""The maximum number of backtracking paths through all expressions of one filter key."""
 _NOTHING = re.compile(r"(?!)")
 
 

@@ -11,9 +11,9 @@ from swarm.model.rules.limits import ENTRIES_MAX, MOUNTS_MAX, PORTS_MAX, STRINGS
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 SEPARATORS_MAX = 120_000
-"""Commas and opening brackets in a body, which bound the number of its values. Those inside strings count as well."""
+"""The maximum number of commas and opening brackets in a body, even inside strings. It bounds the JSON values."""
 OBJECTS_MAX = MOUNTS_MAX
-"""Objects in any list but that of the ports."""
+"""The maximum number of objects in a list other than the ports."""
 
 
 def has_too_many_values(body: bytes) -> bool:

@@ -30,12 +30,12 @@ from swarm.model.template_text import ENV, Budget, Tables, TemplateError, Templa
 from swarm.model.template_text import expand as expand  # executors of others import it from here
 
 ADMISSION_STEPS_MAX = 10_000
-"""Steps that the leader spends on a spec: enough for the 1,000 placeholders that it may have."""
+"""The leader's template budget for one spec: enough steps for the 1,000 placeholders that it may have."""
 ADMISSION_CHARACTERS_MAX = 1 << 20
 FILE_PLACEHOLDERS_MAX = 10_000
-"""Placeholders in one templated secret or config."""
+"""The maximum number of placeholders in one templated secret or config."""
 FILES_GROWTH_BYTES_MAX = 16 << 20
-"""Bytes that expansion may add to all files of a task together. The node keeps them in memory."""
+"""The maximum number of bytes that expansion may add to a task's files. The node keeps them in memory."""
 
 _ROOTS = ("Service", "Node", "Task")
 _SIMILARITY_MIN = 0.75
@@ -49,7 +49,7 @@ _FIELDS_PER_STEP = 4
 _COMPARISON_STEPS = 10
 """The cost of one `difflib` comparison."""
 _SAMPLE_ID = "x" * 25
-"""As long as a real ID."""
+"""A stand-in for an ID during validation, with the length of a real one."""
 
 
 def values_of(workload: Workload) -> dict[str, Value]:

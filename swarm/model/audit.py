@@ -17,16 +17,16 @@ ANONYMOUS: Final = "anonymous"
 LOGIN: Final = "user.login"
 """The action that exchanges a login token for a certificate."""
 NAME_LENGTH_MAX: Final = 160
-"""Characters of a user, source, action or object. Valid names are shorter."""
+"""The maximum length of a record's user, source, action or object. Valid names are shorter."""
 DETAIL_LENGTH_MAX: Final = 300
 OBJECTS_MAX: Final = 100
-"""Objects that one record names."""
+"""The maximum number of objects in one record."""
 REJECTED_OBJECTS_MAX: Final = 5
-"""The same for a rejected request, whose names may be arbitrary text."""
+"""The maximum number of objects in the record of a rejected request, whose names may be arbitrary text."""
 _FIXED_BYTES: Final = 48
 """An upper bound for the encoded numbers, enums and framing of a record."""
 _MASKED_LENGTH_MAX: Final = 4 * DETAIL_LENGTH_MAX
-"""Characters that are searched for credentials, so that the cost does not depend on the input."""
+"""The maximum length of text that is searched for credentials, which bounds the cost of masking."""
 _KEY: Final = r"(?i:pass(?:word|wd)?2?|secret|token)="
 _CREDENTIAL: Final = re.compile(
     rf"""
@@ -65,14 +65,14 @@ class Retention(StrEnum):
     REJECTIONS = "rejections"
     """Requests that had no effect, and renewals of logins."""
     USER_CHANGES = "user-changes"
-    """CHANGES of users without the admin role. The leader moves their records here."""
+    """Changes by users without the admin role. The leader moves their records here."""
     USER_ACCESS = "user-access"
-    """The same for ACCESS."""
+    """Exec and file copies by users without the admin role."""
 
 
 @frozen(weakref_slot=False)
 class AuditRecord:
-    """Who did what, from where, and with which result."""
+    """One entry of the audit log: the user, source, action and result of a request."""
 
     at: Instant
     author: str

@@ -24,7 +24,7 @@ from swarm.model.states import RestartCondition
 
 PREFIX = "swarm.cronjob."
 DIGITS_MAX = 18
-"""Digits of a replica count that fits into 64 bits."""
+"""The maximum number of digits in a replica count, so that it fits into 64 bits."""
 RUN_RESTARTS = RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=2)
 """How a job's tasks are restarted when nobody says so and somebody waits for the run's end. Without a limit it would never fail,
 and without restarts it would end with its node."""

@@ -42,11 +42,11 @@ SHOWN_MAX = 20
 """Existing names that are listed when an unknown one is used."""
 
 STEPS_MAX = 30_000
-"""Steps of one expansion on a node. A step is a placeholder, a token or an escape, and takes a few microseconds."""
+"""The step budget of one expansion on a node. A step is a placeholder, token or escape: a few microseconds."""
 CHARACTERS_PER_STEP = 16
 """Scanning this many characters between the braces counts as one more step."""
 CHARACTERS_MAX = 4 << 20
-"""Characters that the placeholders of one expansion may read and build. Text outside of placeholders is free.
+"""The number of characters that one expansion's placeholders may read and build. Other text is not counted.
 
 This is twice what Linux accepts as the arguments and environment of a process, and four times the largest config.
 """

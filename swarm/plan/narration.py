@@ -46,7 +46,7 @@ class Subject(StrEnum):
     VOLUME = "volume"
     """A volume. Besides an operator's changes, a local one has the `VolumeAction`s."""
     USER = "user"
-    """Only admins may see these."""
+    """A user. Only admins may see these events."""
 
 
 class Action(StrEnum):
@@ -143,7 +143,7 @@ def events_of(view: StoreView, changes: Iterable[Event], now: Instant) -> Iterat
 
 
 def add_audited_events(events: Iterable[ClusterEvent], record: AuditRecord) -> Iterator[ClusterEvent]:
-    """Complete the events of an operator's transaction from its audit record.
+    """Add the author from an operator's audit record to the transaction's events, and add the missing events.
 
     Secrets, configs and networks do not store who changed them, and users and volumes have no other events for this.
     """

@@ -30,7 +30,7 @@ def measure_user(view: StoreView, person: Person, without: str = "") -> QuotaUsa
 
 
 def _measure_service(view: StoreView, service: Service) -> QuotaUsage:
-    """An update can stall or roll back, so the old tasks and the previous revision count until it has ended."""
+    """Return a service's usage. Until an update has ended, its old tasks and previous revision count too."""
     found = [_measure_spec(view, service.spec)]
     specs = filter(None, (view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_up))
     running = [*map(_measure_task, specs)]
@@ -91,7 +91,7 @@ def _count_tasks(view: StoreView, spec: ServiceSpec) -> int:
 def find_unstated_resources(
     view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None
 ) -> list[str]:
-    """Return the resources under quota of which a change would let more tasks use an unlimited amount."""
+    """Return the resources that have a quota but no limit in `spec`, if more tasks would now run without one."""
 
     def count_unlimited(one: ServiceSpec | None, resource: str) -> int:
         if one is None:

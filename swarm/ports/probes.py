@@ -19,7 +19,7 @@ from swarm.ports.system.accounts import Account
 OUTPUT_BYTES_MAX = 4096
 """Bytes of the output that are kept, from its beginning. The rest is read and dropped."""
 UNTHROTTLED_BYTES = 16 << 20
-"""Output that is read at full speed. A command such as `yes` would otherwise keep the daemon busy until its timeout."""
+"""The number of bytes read at full speed. A command such as `yes` would otherwise keep the daemon busy."""
 THROTTLE_S = 0.02
 """Pause between later reads of up to 64 KiB. Closing the pipe instead would make a correct check fail with SIGPIPE."""
 OUTPUT_REST_S = 0.1

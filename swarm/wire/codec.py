@@ -30,7 +30,7 @@ from swarm.wire.registry import declared as all_declared
 NODE_LISTS_MAX = 65_536
 """Most lists and maps in a worker's body. A report of a thousand tasks with five ports each has 8,000."""
 REQUEST_WEIGHT_MAX = 130_000
-"""Entries of all lists and maps in a request, plus `CONTAINER_WEIGHT` for each list or map: some 50 ms of decoding.
+"""The limit on a request's list and map entries, plus `CONTAINER_WEIGHT` per list or map: about 50 ms of decoding.
 
 The largest service that `model/rules/limits.py` admits weighs less.
 """

@@ -30,7 +30,7 @@ SILENT_PAUSE_S = 1.0
 """The same while an executor is silent that has answered before: tasks may be waiting for it. One that never has is asked
 at growing intervals, since after a boot an engine often starts later than the node."""
 DRIVERS_BYTES_MAX = 32 * 1024
-"""Bytes for all CSI plugins together: half of what the leader accepts as a node's description."""
+"""The size limit for the reports of all CSI plugins: half of the leader's limit for a node's description."""
 
 
 class Describer:

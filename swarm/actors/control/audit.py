@@ -34,9 +34,9 @@ log = logging.getLogger(__name__)
 RECORDS_PER_ITEM: Final = 200
 WORKER_BURST: Final = 3 * BATCH_MAX
 WORKER_RATE_PER_S: Final = 5.0
-"""Records that a worker may submit. It limits itself, but the leader does not rely on that."""
+"""The number of audit records per second that the leader accepts from one worker."""
 WORKER_OBJECTS_MAX: Final = 1
-"""A request on a worker concerns one task, container or image."""
+"""The maximum number of objects in a worker's record. Its requests concern one task, container or image."""
 COUNT_MAX: Final = 2**31
 DELAY_S_MAX: Final = 7 * 86400.0
 """How far a worker may date a record back. It may have been cut off for that long."""
@@ -105,7 +105,7 @@ class AuditApi(OperatorsActor):
 
 
 def restrict_to_worker(record: AuditRecord, node_id: str, now: Instant) -> AuditRecord:
-    """Return a worker's record as far as it can be believed.
+    """Return a worker's record, limited to what a worker is trusted to report.
 
     A stolen worker must not speak for another principal, claim a committed change, or use the space of changes.
     """

@@ -87,7 +87,7 @@ class Rule:
 
 # --- fields of requests ------------------------------------------------------------------------------------------------
 def _check_subnet(request: networks.CreateNetwork, subnet: str, surroundings: Surroundings) -> Iterator[Requirement]:
-    """Every node routes the subnet to the network, which cuts the node off from other machines in that range."""
+    """Allow only subnets from the address pools: every node gets a route, which could hide other machines."""
     if not surroundings.is_pool_subnet(subnet):
         text = f"--subnet {brief(subnet)}, which is not a /16 or smaller in the cluster's address pools (omit it to get one)"
         yield Requirement("--subnet", text, Privilege.NODE_NETWORK)
@@ -145,7 +145,7 @@ REQUESTS = AllowList({
     },
     secrets.RemoveFiles: {"names": _OWN_FILE, "kind": FREE},
 })  # fmt: skip
-"""The verdict for every field of the requests that only deployers and admins may send."""
+"""The allow-list for the fields of each request that a deployer may send."""
 
 
 # --- the objects that requests name ------------------------------------------------------------------------------------
@@ -190,7 +190,7 @@ def _check_secret_reader(view: StoreView, person: Person, message: secrets.Inspe
 
 
 def _check_exec(view: StoreView, person: Person, message: programs.RunProgram) -> None:
-    """An exec process has the access of its task, whose revision may be older than the service's."""
+    """Check exec permission against every running revision, since an old task may have more privileges."""
     try:
         service = find_service(view, message.who)
     except SwarmError:

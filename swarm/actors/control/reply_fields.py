@@ -89,7 +89,7 @@ class Reader(NamedTuple):
 
 
 class Visibility(Enum):
-    """The verdicts that need no filter function."""
+    """The ways to treat a reply field that need no filter function."""
 
     SHOWN = "shown"
     WITHHELD = "withheld"
@@ -221,7 +221,7 @@ def _prefer_original(original: T, filtered: T) -> T:
 
 
 def _show(shown: str, /, **others: Verdict) -> Mapping[str, Verdict]:
-    """Build a row from the space-separated names of the SHOWN fields and the verdicts of the other fields."""
+    """Build a class's allow-list entry from its space-separated visible fields and the filters of the others."""
     return {**dict.fromkeys(shown.split(), SHOWN), **others}
 
 

@@ -25,7 +25,7 @@ PIECE_OBJECTS = 500
 PIECE_BYTES = 1024 * 1024
 """Bytes of secrets and configs after which a piece ends, whatever their number."""
 PAGE_WEIGHT = 8
-"""The factor on the bytes of audit pages. They are many small values, so a piece should have about 1,000 records."""
+"""The weight of one byte of an audit page, chosen so that a snapshot chunk holds about 1,000 records."""
 _LENGTH_BYTES = 4
 
 

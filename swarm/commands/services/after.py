@@ -9,7 +9,7 @@ from swarm.model.quote import brief, quoted
 from swarm.model.specs import Dependency, StartCondition
 
 DIGITS_MAX = 18
-"""Digits of a task count that fits into 64 bits."""
+"""The maximum number of digits in a task count, so that it fits into 64 bits."""
 
 
 def with_after(flags: Flags, stored: Sequence[Dependency]) -> tuple[Dependency, ...]:

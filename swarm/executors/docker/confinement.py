@@ -115,7 +115,7 @@ def _get_sidecar_target(workload: Workload) -> str:
 
 
 def _is_own_mount(workload: Workload, mount: Mapping[str, Any]) -> bool:
-    """The agent itself binds the task's secrets, configs and CSI volumes."""
+    """Return whether a mount is a volume, or the agent's own bind mount of a secret, config or CSI volume."""
     own = (*map(workload.path_of, workload.spec.task.files), *workload.volume_dirs)
     return mount["Type"] == "volume" or (mount["Type"] == "bind" and mount["Source"] in own)
 
@@ -164,7 +164,7 @@ async def check_container(
 async def _check_volume(
     engine: Engine, confinement: Confinement, mount: Mapping[str, Any], *, is_generated: bool
 ) -> None:
-    """The engine ignores a mount's options if the volume exists, so the existing volume is what counts."""
+    """Check a mounted volume. If it exists, its own options apply, because the engine ignores the mount's."""
     name, declared = mount["Source"], mount.get("VolumeOptions", {}).get("DriverConfig")
     what = f"volume {brief(name)}" if name else f"the volume at {brief(mount['Target'])}"
     is_foreign = bool(name) and not is_generated and not any(is_in_stack(name, stack) for stack in confinement.stacks)
@@ -187,7 +187,7 @@ async def _check_volume(
 
 
 async def _check_sidecar_target(engine: Engine, mode: str) -> None:
-    """The target may have gained its privileges after the leader checked the sidecar."""
+    """Refuse a sidecar whose target has gained privileges since the leader checked the sidecar."""
     seen: set[str] = set()
     while mode.startswith(OF_CONTAINER) and mode not in seen:
         seen.add(mode)

@@ -34,7 +34,7 @@ from swarm.ports.storage import disk
 LABEL_STACK_BRIDGE = "swarm.stack-bridge"
 """Marks a stack bridge. Its value is the block that the subnet was cut from, or empty if the engine chose the subnet."""
 SUBNET_PREFIX = 22
-"""Room for 1,021 containers. A Linux bridge has at most 1,023 ports."""
+"""The prefix length of a stack bridge: 1,021 containers. A Linux bridge has at most 1,023 ports."""
 INHERITED_OPTIONS = (
     OPTION_MTU,
     "com.docker.network.bridge.enable_icc",
@@ -44,7 +44,7 @@ INHERITED_OPTIONS = (
 """Options that the engine's `--mtu`, `--icc`, `--ip-masq` and `--ip` set on the default bridge only."""
 DEVICE_NAME_LENGTH_MAX = 15
 CREATE_ATTEMPTS_MAX = 3
-"""Subnets to try before the engine chooses one. Another node of this engine may take a subnet first."""
+"""The number of subnets to try before the engine chooses one. Another node may take a subnet first."""
 SWEEP_PERIOD_S = 60.0
 
 log = logging.getLogger("swarm.docker")

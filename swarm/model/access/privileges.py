@@ -53,7 +53,7 @@ class Requirement:
     option: str
     """The flag or Compose key that sets the field."""
     text: str
-    """What the value asks for, for error messages: `the bind mount of /etc`."""
+    """A description of the requested access for error messages, such as `the bind mount of /etc`."""
     privilege: Privilege | None = None
     name: str = ""
     """The name that must belong to the user's stacks, if `privilege` is None."""

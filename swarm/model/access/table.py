@@ -73,7 +73,7 @@ _SERVICE_NAME = re.compile(r"\A\{\{ *\.Service\.Name *\}\}")
 
 
 def _check_labels(owner: object, labels: Mapping[str, str], surroundings: Surroundings) -> Iterator[Requirement]:
-    """The stack label decides what `stack deploy --prune` and `stack rm` remove."""
+    """Check the stack label, which decides what `stack deploy --prune` and `stack rm` remove."""
     if stack := labels.get(STACK_LABEL):
         yield require_ownership(f"the label {STACK_LABEL}", "stack", stack)
 
@@ -108,7 +108,7 @@ def _check_logging(task: TaskSpec, driver: LogDriver, surroundings: Surroundings
 
 
 def _check_metric(metric: ScaleMetric, source: str, surroundings: Surroundings) -> Iterator[Requirement]:
-    """The node requests a URL itself, and reaches addresses that a container does not."""
+    """Check an autoscaling URL. The node requests it, and can reach addresses that a container cannot."""
     try:
         is_remote = metric.measure is Measure.URL and metric.is_shared
     except ValueError:
@@ -120,7 +120,7 @@ def _check_metric(metric: ScaleMetric, source: str, surroundings: Surroundings) 
 
 
 def _check_resource(resource: GenericResource, kind: str, surroundings: Surroundings) -> Iterator[Requirement]:
-    """NVIDIA's runtime gives a container the GPUs that its DOCKER_RESOURCE_ variables name."""
+    """Check a generic resource. NVIDIA's runtime gives a container the GPUs that its DOCKER_RESOURCE_ variables name."""
     if "gpu" in kind.lower():
         yield Requirement("--generic-resource", f"--generic-resource {brief(kind)}", Privilege.GPUS, detail=resource)
 
@@ -149,7 +149,7 @@ def _check_mount_type(mount: Mount, kind: MountType, surroundings: Surroundings)
 
 
 def _check_mount_source(mount: Mount, source: str, surroundings: Surroundings) -> Iterator[Requirement]:
-    """Ownership depends on a name's prefix, so placeholders are harmless after the stack's name and its underscore."""
+    """Check a mount's source. Placeholders are harmless after the stack's prefix, which decides ownership."""
     if mount.type in (MountType.VOLUME, MountType.CLUSTER):
         name = group_of(source) or source
         if (service := surroundings.service) is not None and "{{" in name:
@@ -172,7 +172,7 @@ def _check_volume_options(mount: Mount, value: object, surroundings: Surrounding
 
 
 def _check_mount_options(mount: Mount, options: tuple[str, ...], surroundings: Surroundings) -> Iterator[Requirement]:
-    """The engine gets a tmpfs's options as text. Those of other mounts become fields of its JSON."""
+    """Check a mount's options. The engine gets those of a tmpfs as text, and all others as JSON fields."""
     for option in options if mount.type is MountType.TMPFS else ():
         if not values.is_safe_tmpfs_option(option):
             privilege = Privilege.BINDS if "," in option else Privilege.KERNEL_SETTINGS

@@ -27,25 +27,25 @@ SYSCTLS = frozenset({
 ULIMITS = frozenset(
     {"core", "cpu", "data", "fsize", "locks", "memlock", "nofile", "nproc", "rss", "rttime", "sigpending", "stack"}
 )
-"""Not `nice` and `rtprio`, which allow priority over other tasks, nor `msgqueue`, which is shared by user ID."""
+"""The ulimits that need no privilege. `nice` and `rtprio` affect other tasks, and `msgqueue` is shared by user ID."""
 SECURITY_OPTIONS = frozenset({
     "no-new-privileges", "no-new-privileges:true", "no-new-privileges=true", "apparmor:docker-default",
     "apparmor=docker-default",
 })  # fmt: skip
 SANDBOX_RUNTIMES = frozenset({"runsc", "io.containerd.runsc.v1", "kata", "kata-runtime", "io.containerd.kata.v2"})
-"""Not `runc`: on a node whose default runtime is a sandbox, choosing it would leave the sandbox."""
+"""The OCI runtimes that need no privilege. `runc` is excluded: it would bypass a node's default sandbox."""
 IPC_MODES = frozenset({"private", "shareable", "none"})
 LOG_DRIVERS = frozenset({"json-file", "local", "none"})
 LOG_OPTIONS = frozenset(
     {"compress", "env", "env-regex", "labels", "labels-regex", "max-buffer-size", "max-file", "max-size", "mode", "tag"}
 )
 RESERVED_PORTS = frozenset({22, 53, 67, 68, 111, 123, 179, 546, 547, 2375, 2376, 2377, 4242, 4243, 4244, 4789, 7946})
-"""SSH, DNS, DHCP, rpcbind, NTP, BGP, Docker's own ports and the cluster's.
+"""The ports that need a privilege: SSH, DNS, DHCP, rpcbind, NTP, BGP, Docker's and the cluster's.
 
 The baseline allows no host ports at all. Here they are how applications are published, so the others are free.
 """
 CSI_OPTIONS = frozenset({"type", "iops", "throughput", "encrypted", "skuname", "fstype", "csi.storage.k8s.io/fstype"})
-"""In lower case. They choose a class of disk. Other options are opaque, and may name a server or existing data."""
+"""The CSI options, in lower case, that only choose a class of disk. Others may name a server or existing data."""
 CSI_FILE_SYSTEMS = frozenset({"ext3", "ext4", "xfs", "btrfs"})
 
 _GENERIC_MOUNT_OPTION = (

@@ -42,7 +42,7 @@ class Surroundings:
 
 
 class VerdictKind(StrEnum):
-    """What a deployer may put into a field."""
+    """The kind of restriction that applies when a deployer sets a field."""
 
     FREE = "free"
     NESTED = "nested"

@@ -1,4 +1,4 @@
-"""Classifies the driver and options of an engine's volume.
+"""Decides which host privilege a Docker volume needs, given its driver and options.
 
 The `local` driver passes `type`, `device` and `o` to mount(2) as root, so the options can mount any directory or disk of
 the node. The leader classifies them as the user wrote them. The node does so again, with placeholders expanded and the

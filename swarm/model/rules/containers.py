@@ -21,7 +21,7 @@ from swarm.model.states import MountType, NetworkMode
 PATH_LENGTH_MAX = 4095
 """The kernel accepts no longer paths."""
 VOLUME_NAME_LENGTH_MAX = 255
-"""A volume is a directory of that name. See `NAME_MAX` in limits.h(0p)."""
+"""The maximum length of a volume name, which becomes a directory name. See `NAME_MAX` in limits.h(0p)."""
 HOSTNAME_LENGTH_MAX = 64
 """See `HOST_NAME_MAX` in limits.h(0p)."""
 OOM_SCORE_MAX = 1_000

@@ -22,7 +22,7 @@ from swarm.model.rules.secret_rules import FILES_OF_TASK_MAX
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 
 TASKS_MAX = 1_000_000
-"""Tasks of one service: some 1 GB of records, the most that a cluster is built for.
+"""The maximum number of tasks of one service. Their records take about 1 GB.
 
 It keeps a mistyped number from filling the managers' memory.
 """
@@ -45,17 +45,17 @@ PLACEHOLDERS_MAX = 1_000
 Each takes some 15 us when the service is written, and at each start of a task.
 """
 DEPENDENCIES_MAX = 1_000
-"""Services that one service comes after. Each is checked whenever one of them changes."""
+"""The maximum number of `--after` dependencies of one service. All are checked whenever one changes."""
 METRICS_MAX = 16
-"""Autoscaling metrics. Each may run a command in every task, every few seconds."""
+"""The maximum number of autoscaling metrics. Each may run a command in every task, every few seconds."""
 STRINGS_MAX = 30_000
-"""Entries of all lists and maps of strings together."""
+"""The maximum number of entries in all of a spec's lists and maps of strings."""
 TEXT_LENGTH_MAX = 4_096
-"""Characters of a name, path, option or any other string that the managers parse."""
+"""The maximum length of a name, path, option or any other string that the managers parse."""
 TEXTS_LENGTH_MAX = 512 << 10
-"""Characters of all such strings together."""
+"""The maximum total length of the strings that the managers parse."""
 SPEC_LENGTH_MAX = 3 << 19
-"""Characters of all strings together, including the opaque ones. A larger spec would not fit into a Raft entry."""
+"""The maximum total length of a spec's strings, including opaque ones. More would not fit into a Raft entry."""
 
 _OPAQUE_FIELDS = frozenset((
     "args", "command", "driver_options", "env", "labels", "payload", "registry_auth", "security_opt", "test",
@@ -75,7 +75,7 @@ _FIELD_NAMES = {
     ("NetworkUse", "name"): "network",
     ("Port", "name"): "port name",
 }
-"""What messages call a field whose own name would be ambiguous."""
+"""The names that error messages use for fields whose own names would be ambiguous."""
 _SCALAR_TYPES = frozenset(("int", "float", "bool", "int | None", "float | None", "bool | None"))
 
 

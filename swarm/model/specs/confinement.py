@@ -7,7 +7,7 @@ from attrs import frozen
 
 @frozen(weakref_slot=False)
 class Confinement:
-    """What the tasks of a deployer's revision may use. The node checks each container and volume against it."""
+    """The limits on the tasks of a deployer's revision. The node checks each container and volume against them."""
 
     stack: str
     """The stack that the service belongs to, in lower case."""

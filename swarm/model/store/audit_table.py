@@ -48,7 +48,7 @@ PROTECTED_S: Final = 86400.0
 USER_SHARE: Final = 3
 """One user's protected records may fill a third of a part."""
 PAGE_RECORDS: Final = 100
-"""An append copies the references of one page."""
+"""The maximum number of records in a page. It bounds the cost of an append, which copies the page."""
 EVICTED_SHARE: Final = 50
 """One eviction removes up to 1/50 of a principal's records, so that the search for that principal is rare."""
 

@@ -116,7 +116,7 @@ def get_sidecar_target(spec: ServiceSpec) -> str:
 
 
 def list_running_specs(view: StoreView, service: Service) -> list[ServiceSpec]:
-    """Return the service's spec, and those of its tasks that have not ended."""
+    """Return the service's current spec, followed by the spec of each revision that has unfinished tasks."""
     running = {task.revision: task for task in view.tasks_of_service(service.id) if not task.status.state.is_terminal}
     return [service.spec, *filter(None, map(view.spec_of, running.values()))]
 
@@ -130,7 +130,7 @@ def find_new_requirements(
 
 
 def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceSpec) -> str:
-    """Return an option with which a return to `earlier` would give something back to a deployer, or an empty string.
+    """Return an option that rolling back to `earlier` would restore against an admin's removal, or an empty string.
 
     A deployer can make any update of their service fail, so an automatic rollback needs the same check as a manual one.
     """

@@ -14,13 +14,13 @@ from attrs import define, evolve, field
 from swarm.model.audit import AuditRecord, AuditResult, Retention
 
 BURST: Final = 60
-"""Distinct records that a principal may cause at once."""
+"""The number of distinct audit records that one user or node may cause in a burst."""
 RATE_PER_S: Final = 1.0
-"""The sustained rate of such records."""
+"""The number of distinct audit records per second that one user or node may cause after a burst."""
 BACKLOG_MAX: Final = 500
-"""Waiting records of one principal in one retention class. It bounds the memory while there is no leader."""
+"""The maximum number of unsent records per principal and retention class. It bounds memory without a leader."""
 BATCH_MAX: Final = 100
-"""Records in one Raft entry."""
+"""The maximum number of records in one Raft entry."""
 BUCKETS_SWEPT_AT: Final = 1024
 
 Key: TypeAlias = tuple[object, ...]

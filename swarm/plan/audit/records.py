@@ -21,7 +21,7 @@ from swarm.model.store.node_names import author_name, node_name, task_name
 from swarm.model.store.view import StoreView
 
 PREFIX_LENGTH_MIN: Final = 2
-"""Shorter text is not resolved as the beginning of an ID, which would list a large part of a table."""
+"""The shortest ID prefix that is resolved. A shorter one would match a large part of a table."""
 
 
 def resolve_record(view: StoreView, record: AuditRecord) -> AuditRecord:

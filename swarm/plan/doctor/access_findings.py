@@ -75,7 +75,7 @@ def _judge_revision(
 
 
 def _describe(requirement: Requirement) -> str:
-    """Viewers read findings, so the names of other stacks' secrets stay out of them."""
+    """Describe a requirement without naming another stack's secret, because viewers can read findings."""
     if requirement.privilege is None:
         return f"{requirement.option} names another stack's object"
     return f"{requirement.text} needs host privileges ({requirement.privilege.value})"

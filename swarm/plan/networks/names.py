@@ -165,7 +165,7 @@ class KnownNetwork:
         self._named: dict[str, dict[str, Endpoint]] = {}
         """Maps each name of services to the entries that have it, by id."""
         self._hosts: dict[str, dict[str, Endpoint]] = {}
-        """The same for the names of containers, including those that are not tasks."""
+        """The entries by container name, including containers that are not tasks."""
         self._at: dict[str, Endpoint] = {}
         """The task with each address."""
         self._found: dict[str, Claims] = {}

@@ -27,7 +27,7 @@ REPORT_S = 5.0
 LED_S = FINDING_PERIODS * FINDING_PERIOD_S_MIN + REPORT_S
 """The same for all nodes after a change of leader: those that do not find it in time are no longer READY by then."""
 REASONS_MAX = 20
-"""Unmet dependencies that a task lists. The text is stored with each task, and rewritten whenever it changes."""
+"""The maximum number of unmet dependencies that a task lists. Each task stores its own copy of the text."""
 
 
 @frozen

@@ -34,7 +34,7 @@ SLICE = 500
 LISTED = 5_000
 """Slots listed in one slice: 2 to 4 ms."""
 SERVICES_PER_SLICE = 50
-"""Dependencies examined in one slice."""
+"""The number of dependencies examined before yielding to the event loop."""
 BLOCKED_MAX = 5
 """Most distinct reasons that are reported; more would not fit on a screen."""
 _MODES = {

@@ -13,7 +13,7 @@ from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
 @wire_message("audit.submit", to="audit", at=At.LEADER, roles=NODES)
 @frozen
 class SubmitRecords(Request[None]):
-    """Commit records that belong to no transaction. Those of a worker always count as its own operators'."""
+    """Commit records that belong to no transaction. A worker's records are attributed to that worker's operators."""
 
     records: tuple[AuditRecord, ...]
     is_retry: bool = False
@@ -28,7 +28,7 @@ class AuditBatch:
     omitted: int = 0
     """The number of older matches beyond the query's limit."""
     older_managers: tuple[str, ...] = ()
-    """The managers because of which nothing is recorded at present."""
+    """The managers whose older release keeps audit records from being stored."""
 
 
 @wire_message("audit.read", to="audit", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)

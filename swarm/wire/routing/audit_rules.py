@@ -18,23 +18,23 @@ from swarm.plan.programs import command_text
 from swarm.wire.messages.programs import FindFile
 
 WORDS_MAX: Final = 100
-"""Words of a command line that are looked at. A record keeps fewer."""
+"""The maximum number of arguments of a command that are examined. A record keeps fewer."""
 
 
 class Timing(Enum):
-    """When a request that is not refused gets its record."""
+    """The point at which an authorized request is recorded."""
 
     TRANSACTION = auto()
-    """In the transaction that it commits."""
+    """The record is part of the request's transaction."""
     BEFORE = auto()
-    """Before it runs, because its effect is outside the store."""
+    """The record is committed before the request runs, because its effect is outside the store."""
     NEVER = auto()
-    """It changes nothing and reveals no credential. Only a denial is recorded."""
+    """The request changes nothing and reveals no credential, so only a denial is recorded."""
 
 
 @frozen
 class Operation:
-    """What a request does, in the terms of the audit log."""
+    """The audit log's description of a request: its action, objects and timing."""
 
     action: str
     objects: tuple[str, ...] = ()
@@ -67,7 +67,7 @@ def _effect(action: str, *names: str, detail: str = "", is_dry_run: bool = False
 
 
 def describe_access(action: str, *names: str, detail: str = "") -> Operation:
-    """Describe access to a task, a container or a credential."""
+    """Return the audit operation for a request that reaches into a task or container, or reads a credential."""
     return Operation(action, _name_objects(action.partition(".")[0], names), detail, Timing.BEFORE, Retention.ACCESS)
 
 

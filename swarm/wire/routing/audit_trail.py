@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 
 PACE_S: Final = 1.0
 WAIT_S: Final = 2.0
-"""The longest that a request waits for its record to commit."""
+"""The maximum time that a request waits for its record to commit."""
 SUBMIT_TIMEOUT_S: Final = 10.0
 RETRY_S_MAX: Final = 8.0
 URGENT_BURST: Final = 200
@@ -46,7 +46,7 @@ _OUTCOME_UNKNOWN: Final = frozenset({ErrorCode.TIMEOUT, ErrorCode.UNAVAILABLE, E
 
 R = TypeVar("R")
 FindLeader: TypeAlias = Callable[[], Ref | None]
-"""Returns a way to the leader's actor `audit`, or None while this node has none."""
+"""Returns a reference to the leader's `audit` actor, or None while this node is not connected."""
 
 
 def author_of(caller: Caller, me: NodeId) -> NodeId:
@@ -73,7 +73,7 @@ class AuditTrail:
         self._find_leader: FindLeader | None = None
         self._backlogs = {retention: Backlog() for retention in Retention}
         self._waiters: dict[Key, trio.Event] = {}
-        """By the key of a record in a backlog: set when it is committed, or cannot be for now."""
+        """An event for each awaited record, by backlog key. It is set after the commit, or after a failed attempt."""
         self._urgent_buckets = TokenBuckets(URGENT_BURST, URGENT_RATE_PER_S)
         self._urgent = trio.Event()
         """Set to send the next batch without waiting for the pace."""
@@ -146,7 +146,7 @@ class AuditTrail:
         self._offer(self._build(caller, evolve(operation, detail=detail, retention=Retention.REJECTIONS), result))
 
     def record_later(self, caller: Caller, operation: Operation) -> None:
-        """Record an authorized request in the background. For those that programs poll."""
+        """Record an authorized request in the background. Use this for requests that clients poll."""
         self._offer(self._build(caller, operation, AuditResult.ALLOWED))
 
     async def record_first(self, caller: Caller, operation: Operation) -> None:

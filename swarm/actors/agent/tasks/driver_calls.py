@@ -31,7 +31,7 @@ NODE_ID_BYTES_MAX = 1024
 TOPOLOGY_BYTES_MAX = 4096
 """The CSI specification's limit for the keys and values of a map."""
 ERROR_LENGTH_MAX = 1000
-"""Characters of a plugin's error that are sent to the leader."""
+"""The maximum length of a plugin's error message as sent to the leader."""
 
 
 async def describe_driver(drivers: VolumeDrivers, name: str) -> DriverDescription:

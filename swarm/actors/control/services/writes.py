@@ -52,7 +52,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 MESSAGE_MAX = 200
 """Characters that an author says about a change."""
 CYCLE_NAMES_MAX = 12
-"""Services of a dependency cycle that an error lists."""
+"""The maximum number of services that an error about a dependency cycle lists."""
 
 
 def check_spec(view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = None) -> tuple[str, ...]:

@@ -102,7 +102,7 @@ class ClusterClient:
 
     @property
     def _client(self) -> OnBehalf:
-        """The sender of the present request."""
+        """Return the client that sent the current request."""
         if self.person is not None:
             return self.person
         login = operator_login.get()

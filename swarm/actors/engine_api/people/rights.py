@@ -25,9 +25,9 @@ class Way(Enum):
     CLUSTER = auto()
     """The cluster alone."""
     NODE = auto()
-    """The manager, as on its own socket, from the cluster and what it asks its engine."""
+    """The manager answers as on its local socket, from the cluster's state and its engine's replies."""
     ENGINE = auto()
-    """The manager's engine."""
+    """The manager's Docker Engine answers."""
     CONTAINERS = auto()
     """The cluster's tasks, as a list of containers."""
     TASK = auto()
