@@ -54,7 +54,7 @@ quick: $(STAMP)
 	$(BIN)/ruff check swarm tests benchmarks
 	$(BIN)/python -m pytest -q -x -n 2 --dist loadfile --hypothesis-profile quick $(PYTEST_ARGS) \
 		--ignore tests/actors/tunnel --ignore tests/commands/ui/test_page.py $(SLOW:%=--ignore tests/%.py) \
-		tests/model tests/plan tests/raft tests/runtime tests/wire tests/ca tests/actors tests/commands
+		tests/model tests/plan tests/raft tests/runtime tests/wire tests/ca tests/transfer tests/actors tests/commands
 
 # The quick tests and the demo on each of these Pythons, which may be paths. Each gets its own packages in .venv-pythons.
 pythons:

@@ -42,13 +42,13 @@ if TYPE_CHECKING:
     from swarm.actors.networks.messages import NameServer
     from swarm.executors.abilities import SharesImages
     from swarm.executors.registry import Executors
-    from swarm.ports.image_mover import ImageMover
     from swarm.ports.storage.task_files import TaskFiles
     from swarm.ports.storage.task_store import TaskStore
     from swarm.ports.storage.volume_drivers import VolumeDrivers
     from swarm.ports.storage.volume_storage import VolumeAccess
     from swarm.runtime.local import LocalRef
     from swarm.runtime.ref import Ref
+    from swarm.transfer.service import ImageMover
     from swarm.wire.local import LocalListener
     from swarm.wire.routing.links import Links
     from swarm.wire.routing.router import Router

@@ -12,11 +12,11 @@ from math import inf
 import trio
 from attrs import define, field
 
-from swarm.actors.images.transfer.engine import EngineError, NoEngine
-from swarm.actors.images.transfer.pauses import CHECK_S, ContainerPauses
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.tree_copy import CopyBroken
 from swarm.testing.world import World
+from swarm.transfer.engine import EngineError, NoEngine
+from swarm.transfer.volumes.pauses import CHECK_S, ContainerPauses
 
 CALL_S = (0.01, 0.05)
 LATE_S = (0.1, 2.0)

@@ -1,4 +1,4 @@
-"""Stands in for the process that moves volume data between simulated machines (`actors/images/transfer`).
+"""Stands in for the process that moves volume data between simulated machines (`transfer/volumes`).
 
 Only the HTTP exchange and the copying of files are simulated. At each point at which the real process calls a procedure of
 `ports/storage/volume_procedures.py`, this one calls the same procedure. A pass takes virtual time, fails across a partition or on
@@ -18,7 +18,6 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 import trio
 from attrs import define, evolve, field
 
-from swarm.actors.images.transfer.volume_data import NotOrdered, carried_out
 from swarm.model.states import MoveStep
 from swarm.plan.volumes.node_rules import decode_generation, format_day
 from swarm.ports.entropy import Entropy
@@ -32,6 +31,7 @@ from swarm.testing.sim.net import Life
 from swarm.testing.sim.volume_disk import Tree, VolumeDisk
 from swarm.testing.volume_pauses import pause_for_snapshot
 from swarm.testing.world import World
+from swarm.transfer.volumes.migration import NotOrdered, carried_out
 from swarm.wire.messages.volume_moves import ReportCopyKept, ReportVolumeCopied
 
 T = TypeVar("T")

@@ -23,9 +23,9 @@ from swarm.model.specs import HeldImage, NodeDescription
 from swarm.plan.images.holders import why_unreachable
 from swarm.plan.images.logins import host_of
 from swarm.plan.images.needs import GRANT_S, reference_of
-from swarm.ports.image_mover import ImageMover
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
+from swarm.transfer.service import ImageMover
 from swarm.wire.addresses import join_address, split_address
 from swarm.wire.messages.images import (
     FindImage,

@@ -27,12 +27,12 @@ from swarm.actors.engine_api.engine_api import show_cluster
 from swarm.actors.engine_api.people.door import DockerDoor
 from swarm.actors.exec.exec import Exec
 from swarm.actors.identity.renewer import Renewer
-from swarm.actors.images.carrier import ACTOR as CARRIER
-from swarm.actors.images.carrier import find_carrier, find_directories
 from swarm.actors.node.facts import End, Facts
 from swarm.actors.node.gateway import Gateway
 from swarm.actors.node.machine import Machine
 from swarm.actors.node.node import NodeActor
+from swarm.actors.node.transfer_agent import ACTOR as CARRIER
+from swarm.actors.node.transfer_agent import find_carrier, find_directories
 from swarm.actors.tunnel.messages import Underlay
 from swarm.actors.tunnel.tunnel import Tunnel
 from swarm.actors.volumes.node_directories import NodeDirectories

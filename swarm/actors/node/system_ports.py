@@ -22,7 +22,6 @@ from swarm.plan.doctor.facts import MachineFacts
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy, SystemEntropy
-from swarm.ports.image_mover import ImageMover
 from swarm.ports.network.arp import answering_gateways
 from swarm.ports.network.dns_net import SystemDnsNet
 from swarm.ports.network.engine_net import behind, dial_engine, dial_plugin, engine_group
@@ -48,6 +47,7 @@ from swarm.ports.system.inside import why_not_found
 from swarm.ports.system.own_usage import Usage, usage_of
 from swarm.ports.system.standstill import family, stand_still
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.transfer.service import ImageMover
 from swarm.wire.addresses import split_address
 from swarm.wire.local import PATH_BYTES_MAX, LocalListener, listen_local, open_socket
 from swarm.wire.websocket.net import open_net
@@ -178,14 +178,14 @@ class SystemPorts:
 
     def image_mover(self, executor: SharesImages, state: StateDir) -> ImageMover:
         """A process of its own."""
-        from swarm.actors.images.transfer.client import TransferProcess  # only nodes with an engine have one
+        from swarm.transfer.client import TransferProcess  # only nodes with an engine have one
 
         return TransferProcess(executor.engine_socket, state.path("images"))
 
     def volume_access(self, executor: SharesImages) -> VolumeAccess:
         """Return access through threads of the daemon, which does not wake the transfer process."""
-        from swarm.actors.images.transfer.engine import LocalEngine  # only nodes with an engine need these
-        from swarm.actors.images.transfer.engine_volumes import EngineVolumes
+        from swarm.transfer.engine import LocalEngine  # only nodes with an engine need these
+        from swarm.transfer.volumes.access import EngineVolumes
 
         return EngineVolumes(LocalEngine(executor.engine_socket))
 

@@ -1,6 +1,6 @@
 """Carries out the leader's orders about this node's local volumes, and reports the results.
 
-Orders that move data go to the transfer process (`actors/images/transfer`). Those that change markers run in the daemon
+Orders that move data go to the transfer process (`transfer/volumes`). Those that change markers run in the daemon
 (`node_directories.py`). The leader always gets the node's directories before the result of an order that has changed them.
 """
 

@@ -63,7 +63,7 @@ def build(machine: SimMachine, name: str, digest: str) -> None:
 
 
 class SimMover:
-    """`ports.image_mover.ImageMover` for one run of a daemon."""
+    """`transfer.service.ImageMover` for one run of a daemon."""
 
     def __init__(self, machine: SimMachine, world: World, hooks: EngineHooks | None = None) -> None:
         self._machine = machine

@@ -22,7 +22,6 @@ from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.networks.names import NameTable
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy, SeededEntropy
-from swarm.ports.image_mover import ImageMover
 from swarm.ports.network.pings import NO_ANSWER
 from swarm.ports.packets.data_plane import DataPlane
 from swarm.ports.packets.wireguard import TunnelDevices
@@ -45,6 +44,7 @@ from swarm.testing.sim.machine import PORT, Level, SimMachine, simulated_executo
 from swarm.testing.sim.net import Life, SimNetwork, listen_local_simulated
 from swarm.testing.sim.streams import SimStreams
 from swarm.testing.sim.virtual_time import call_at
+from swarm.transfer.service import ImageMover
 from swarm.wire.local import LocalListener
 from swarm.wire.websocket.net import open_net
 

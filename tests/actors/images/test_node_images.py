@@ -11,7 +11,7 @@ from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeContext
 from swarm.actors.images.node_images import NodeImages
 from swarm.executors.base import TemporaryError
-from swarm.ports.image_mover import ImageMover
+from swarm.transfer.service import ImageMover
 from swarm.wire.messages.images import ImageHolder, ImageHolders
 
 IMAGE = f"app:1@sha256:{'a' * 64}"

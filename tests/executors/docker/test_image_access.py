@@ -20,8 +20,8 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.specs.confinement import Confinement
 from swarm.plan.images.access import find_local_refusal
-from tests.actors.images.test_transfer import built
 from tests.plan.images.test_access import make_store
+from tests.transfer.images.test_image_transfer import built
 
 SPEC = ServiceSpec("shop_x", TaskSpec(ContainerSpec("unused")), confinement=Confinement("shop"))
 PLAIN = Workload(TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n"), "here", SPEC)

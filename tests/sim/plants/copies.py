@@ -10,8 +10,6 @@ from attrs import evolve
 
 from swarm.actors.agent.leases import LeaseKeeper
 from swarm.actors.control import volume_requests
-from swarm.actors.images.transfer import volume_data
-from swarm.actors.images.transfer.pauses import ContainerPauses
 from swarm.actors.volumes import node_volumes
 from swarm.plan.nodes.leases import Leases
 from swarm.plan.progress import foresight
@@ -21,6 +19,8 @@ from swarm.plan.volumes import failover, reconcile
 from swarm.plan.volumes.replication_planner import CopiesPlanner
 from swarm.ports.storage import volume_procedures as procedures
 from swarm.ports.storage.kept_copies import PauseTooLong
+from swarm.transfer.volumes import migration as volume_data
+from swarm.transfer.volumes.pauses import ContainerPauses
 from tests.sim.plants.volumes import Patch, everywhere
 
 

@@ -1,0 +1,1 @@
+"""Volume transfer: the data path of migration, replication and failover."""

@@ -1,0 +1,79 @@
+"""Runs volume procedures against this machine's engine, in the daemon as well as in the transfer process.
+
+A procedure blocks, so it runs in a thread. Its few calls to the engine go back to the event loop.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+from typing import Any, TypeVar
+
+import trio
+
+from swarm.ports import threads
+from swarm.ports.storage.volume_disk import DiskVolumeStorage, ListedVolume
+from swarm.ports.storage.volume_storage import VolumeError, VolumeStorage
+from swarm.transfer.engine import EngineError, LocalEngine, NoEngine, is_plain
+
+T = TypeVar("T")
+
+_ANONYMOUS_LABEL = "com.docker.volume.anonymous"
+_ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
+"""Engines before version 23 set no label."""
+
+
+class EngineVolumes:
+    """Implements `VolumeAccess`."""
+
+    def __init__(self, engine: LocalEngine) -> None:
+        self._engine = _BlockingEngine(engine)
+
+    async def run(self, procedure: Callable[[VolumeStorage], T]) -> T:
+        """See `VolumeAccess`."""
+        return await threads.run_sync(procedure, DiskVolumeStorage(self._engine))
+
+
+class _BlockingEngine:
+    """Implements `VolumeEngine` for threads that trio has started."""
+
+    def __init__(self, engine: LocalEngine) -> None:
+        self._engine = engine
+
+    def list_volumes(self) -> list[ListedVolume]:
+        return [_parse_volume(one) for one in _call(self._engine.list_volumes)]
+
+    def find_volume(self, volume: str) -> ListedVolume | None:
+        found = _call(lambda: self._engine.inspect_volume(volume))
+        return None if found is None else _parse_volume(found)
+
+    def create_volume(self, volume: str, labels: Mapping[str, str]) -> ListedVolume:
+        return _parse_volume(_call(lambda: self._engine.create_volume(volume, labels)))
+
+    def remove_volume(self, volume: str) -> None:
+        async def remove() -> None:
+            try:
+                await self._engine.remove_volume(volume)
+            except NoEngine:
+                raise
+            except EngineError:
+                pass  # a container refers to it
+
+        _call(remove)
+
+    def list_users(self, volume: str) -> list[str]:
+        return _call(lambda: self._engine.volume_users(volume))
+
+
+def _call(request: Callable[[], Awaitable[T]]) -> T:
+    try:
+        return trio.from_thread.run(request)
+    except EngineError as error:
+        raise VolumeError(str(error)) from None
+
+
+def _parse_volume(volume: Mapping[str, Any]) -> ListedVolume:
+    name = str(volume["Name"])
+    is_anonymous = _ANONYMOUS_LABEL in (volume.get("Labels") or {}) or bool(_ANONYMOUS_NAME.fullmatch(name))
+    return ListedVolume(name, Path(volume["Mountpoint"]) if is_plain(volume) else None, is_anonymous)

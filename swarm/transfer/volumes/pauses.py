@@ -1,0 +1,147 @@
+"""Pauses containers for a snapshot, and makes sure that every pause ends, even if this process is stopped or killed.
+
+A container is in the record from before the call that pauses it until it is known not to be paused by this node. The next
+process unpauses whatever the record names.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import NoReturn, Protocol
+
+import trio
+from attrs import define, frozen
+
+from swarm.ports.storage import kept_copies
+from swarm.runtime.scope import to_the_end
+from swarm.transfer.engine import EngineError, NoEngine
+
+log = logging.getLogger("swarm.volumes")
+
+CHECK_S = 5.0
+"""Interval of the attempts to end a pause that is still in the record."""
+LATE_PAUSE_S = 60.0
+"""For how long a pause call that got no answer may still take effect."""
+_NOT_PAUSED = ("not paused", "not running", "no such container")
+"""Parts of the engine's refusals to unpause a container that does not need it."""
+
+
+class PausingEngine(Protocol):
+    """The two calls of `LocalEngine` that are needed here. Both raise `EngineError`."""
+
+    async def pause(self, container: str) -> None: ...
+
+    async def go_on(self, container: str) -> None: ...
+
+
+class PauseRecord(Protocol):
+    """A list of containers that outlives this process."""
+
+    def read(self) -> list[str]: ...
+
+    def write(self, containers: Sequence[str]) -> None: ...
+
+
+@frozen
+class PauseFile:
+    """The `PauseRecord` on disk."""
+
+    path: Path
+
+    def read(self) -> list[str]:
+        return kept_copies.paused(self.path)
+
+    def write(self, containers: Sequence[str]) -> None:
+        kept_copies.note_paused(self.path, containers)
+
+
+@define
+class Pause:
+    """One pause. Its fields are final once it has ended."""
+
+    seconds: float = 0.0
+    has_held: bool = False
+    """Whether every container was still paused at the end. If not, one may have written during the snapshot."""
+
+
+class ContainerPauses:
+    """Pauses and unpauses containers for the transfer process, one snapshot at a time."""
+
+    def __init__(self, engine: PausingEngine, record: PauseRecord) -> None:
+        self._engine = engine
+        self._record = record
+        self._lock = trio.Lock()
+        self._unanswered: dict[str, float] = {}
+        """Maps a container to the time until which a timed-out pause call may still take effect."""
+
+    async def run(self) -> NoReturn:
+        """Periodically unpause containers left paused by a killed transfer process or by a pause call that timed out."""
+        while True:
+            async with self.take_turn():
+                pass
+            await trio.sleep(CHECK_S)
+
+    @asynccontextmanager
+    async def take_turn(self) -> AsyncIterator[None]:
+        """Exclude other pauses during the block, and first try to end any earlier one."""
+        async with self._lock:
+            await self._unpause_recorded()
+            yield
+
+    @asynccontextmanager
+    async def pause(self, containers: Sequence[str]) -> AsyncIterator[Pause]:
+        """Keep the containers paused during the block, which must be inside `take_turn`. Raises `EngineError`."""
+        pause, began = Pause(), trio.current_time()
+
+        async def unpause() -> None:
+            pause.has_held = {*containers} <= {*await self._unpause_recorded()}
+
+        try:
+            for container in containers:
+                await self._pause_one(container)
+            yield pause
+        finally:
+            await to_the_end(unpause)
+            pause.seconds = trio.current_time() - began
+
+    async def _pause_one(self, container: str) -> None:
+        recorded = self._record.read()
+        self._record.write([*dict.fromkeys((*recorded, container))])
+        self._unanswered[container] = trio.current_time() + LATE_PAUSE_S
+
+        async def call() -> None:
+            await self._engine.pause(container)
+            del self._unanswered[container]
+
+        try:
+            # If a daemon that stops abandoned the call, the unpause could overtake it.
+            await to_the_end(call)
+        except EngineError as error:
+            if "already paused" in str(error) and container not in recorded:
+                del self._unanswered[container]
+                self._record.write(recorded)  # somebody else's pause is not ours to end
+            raise
+        if container in self._unanswered:
+            raise NoEngine(f"the engine did not pause container {container} in time")
+
+    async def _unpause_recorded(self) -> list[str]:
+        """Unpause the recorded containers and return those that were paused. Any that may still be paused stay recorded."""
+        unpaused, remaining = list[str](), list[str]()
+        for container in self._record.read():
+            try:
+                await self._engine.go_on(container)
+                unpaused.append(container)
+            except EngineError as error:
+                if isinstance(error, NoEngine) or not any(text in str(error).lower() for text in _NOT_PAUSED):
+                    log.warning("cannot unpause container %s: %s", container, error)
+                    remaining.append(container)
+                elif trio.current_time() < self._unanswered.get(container, -math.inf):
+                    remaining.append(container)
+        self._unanswered = {name: until for name, until in self._unanswered.items() if name in remaining}
+        with suppress(OSError):  # on a full disk the longer record stays, which is harmless
+            self._record.write(remaining)
+        return unpaused

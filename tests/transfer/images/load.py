@@ -1,0 +1,168 @@
+"""How long does an image take from one engine to another, through two nodes and through a real registry?
+
+`python -m tests.transfer.images.load SOCKET SOCKET REGISTRY [MB [ROUNDS]]`: the unix sockets of two engines, and the program
+`docker-registry` of Debian's package. The image has five layers of random bytes; then 1 MB of it changes. The registry has no
+TLS. Each round takes both ways, with new bytes for each, and also tells the processor time of the engines, and of what is between
+them.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import trio
+
+from swarm.ca.identity import PeerRole
+from swarm.ports.network.free_ports import free_port
+from swarm.transfer.client import TransferProcess
+from tests.wire.certs import TestCluster
+
+LARGE_LAYERS = 4
+CHANGED_BYTES = 1_000_000
+NAME = f"swarm-load-{os.getpid()}"
+
+
+def docker(engine: str, *words: str) -> str:
+    command = ["docker", "-H", f"unix://{engine}", *words]
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+
+def forget(engine: str) -> None:
+    """Remove this run's images, and no others."""
+    names = docker(engine, "images", "--format", "{{.Repository}}:{{.Tag}}").split()
+    for name in names:
+        if f"/{NAME}:" in f"/{name}":
+            docker(engine, "rmi", "-f", name)
+
+
+def build(engine: str, folder: Path, tag: str, size: int) -> None:
+    """An image; of `changed`, only one layer is new."""
+    folder.mkdir(exist_ok=True)
+    for number in range(LARGE_LAYERS):
+        if tag == "whole":
+            (folder / str(number)).write_bytes(os.urandom(size // LARGE_LAYERS))
+    (folder / "small").write_bytes(os.urandom(CHANGED_BYTES))
+    copies = "".join(f"COPY {name} /\n" for name in (*range(LARGE_LAYERS), "small"))
+    (folder / "Dockerfile").write_text(f"FROM scratch\n{copies}")
+    docker(engine, "build", "-q", "-t", f"{NAME}:{tag}", str(folder))
+
+
+def engine_of(path: str) -> int:
+    """The process behind a unix socket."""
+    with socket.socket(socket.AF_UNIX) as link:
+        link.connect(path)
+        return int(struct.unpack("3i", link.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
+
+
+def between(folder: Path) -> list[int]:
+    """The processes that were started with a path below the folder."""
+    found = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            if f"{folder}/".encode() in path.read_bytes():
+                found.append(int(path.parent.name))
+    return found
+
+
+def cpu_s(pids: Iterable[int]) -> float:
+    """The processor time of processes so far."""
+    found = 0
+    for pid in pids:
+        with suppress(OSError):
+            found += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]))
+    return found / os.sysconf("SC_CLK_TCK")
+
+
+class Watch:
+    """Tells how long something took, and the processor time of whom."""
+
+    def __init__(self, name: str, engines: Sequence[int], folder: Path) -> None:
+        self._name, self._pids = name, (engines, between(folder))
+        self._last = self._now()
+
+    def _now(self) -> list[float]:
+        return [time.monotonic(), *map(cpu_s, self._pids)]
+
+    def tell(self, what: str) -> None:
+        """What has happened since the last call."""
+        now = self._now()
+        took, engines, others = (after - before for after, before in zip(now, self._last, strict=True))
+        print(f"{self._name} {what}: {took:.1f} s; CPU {engines:.1f} s in engines, {others:.1f} s between", flush=True)
+        self._last = now
+
+
+@contextmanager
+def registry(program: str, folder: Path) -> Iterator[str]:
+    """A registry on loopback; its HOST:PORT."""
+    place = f"127.0.0.1:{free_port()}"
+    config = folder / "registry.yml"
+    storage = f"storage: {{filesystem: {{rootdirectory: {folder}/registry}}}}"
+    config.write_text(f"version: 0.1\nlog: {{level: error}}\n{storage}\nhttp: {{addr: '{place}'}}\n")
+    with subprocess.Popen(
+        [program, "serve", str(config)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    ) as running:
+        time.sleep(1)
+        yield place
+        running.terminate()
+
+
+def through_registry(source: str, target: str, place: str, tag: str, watch: Watch) -> None:
+    name = f"{place}/{NAME}:{tag}"
+    docker(source, "tag", f"{NAME}:{tag}", name)
+    docker(source, "push", "-q", name)
+    watch.tell(f"{tag} push")
+    docker(target, "pull", "-q", name)
+    watch.tell(f"{tag} pull")
+
+
+async def through_nodes(nodes: Sequence[TransferProcess], ports: Sequence[int], tag: str, watch: Watch) -> None:
+    image = (await nodes[0].ask("offer", image=f"{NAME}:{tag}"))["image"]
+    watch.tell(f"{tag} push")
+    order = {"holders": [f"127.0.0.1:{ports[0]}"], "me": f"127.0.0.1:{ports[1]}"}
+    result = await nodes[1].ask("bring", image=f"{image['name']}@{image['digest']}", **order)
+    assert "error" not in result, result
+    watch.tell(f"{tag} pull")
+
+
+async def main(source: str, target: str, program: str, megabytes: str = "300", rounds: str = "2") -> None:
+    cluster, ports, engines = TestCluster(), (free_port(), free_port()), [engine_of(source), engine_of(target)]
+    size = int(megabytes) * 1_000_000
+    with tempfile.TemporaryDirectory() as scratch:
+        folder = Path(scratch)
+        nodes = [
+            TransferProcess(it, folder / str(port), port) for it, port in zip((source, target), ports, strict=True)
+        ]
+        try:
+            with registry(program, folder) as place:
+                async with trio.open_nursery() as nursery:
+                    for number, node in enumerate(nodes):
+                        started, proof = trio.Event(), cluster.credentials(f"n{number}", PeerRole.WORKER)
+                        nursery.start_soon(node.run, proof, cluster.id, started)
+                        await started.wait()
+                    for _ in range(int(rounds)):
+                        for tag in ("whole", "changed"):
+                            build(source, folder / "context", tag, size)
+                            await through_nodes(nodes, ports, tag, Watch("nodes   ", engines, folder))
+                        forget(target)
+                        for tag in ("whole", "changed"):
+                            build(source, folder / "context", tag, size)
+                            through_registry(source, target, place, tag, Watch("registry", engines, folder))
+                        forget(source)
+                        forget(target)
+                    nursery.cancel_scope.cancel()
+        finally:
+            forget(source)
+            forget(target)
+
+
+if __name__ == "__main__":
+    trio.run(main, *sys.argv[1:])

@@ -1,0 +1,198 @@
+"""Layers on their way from node to node: each is sent once, whatever breaks. Nodes in one process, on a virtual clock."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+from trio.testing import MockClock
+
+from swarm.http.server import Server
+from swarm.ports.entropy import SeededEntropy
+from swarm.ports.storage.blobs import SPARE_BYTES, Blob, Blobs, NoRoom
+from swarm.transfer.images import blob_exchange as peers
+from swarm.transfer.images.blob_exchange import Peers, Unreachable, Wanted
+
+LAYER = bytes(range(256)) * 8192  # 2 MB: eight parts
+
+
+@pytest.fixture(autouse=True)
+def _every_layer_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peers, "SMALL_BYTES", 0)
+
+
+def digest_of(data: bytes) -> str:
+    return f"sha256:{hashlib.sha256(data).hexdigest()}"
+
+
+class Nodes:
+    """A network of nodes `0:1`, `1:1` and so on."""
+
+    def __init__(self, folder: Path, nursery: trio.Nursery, seed: str) -> None:
+        self.folder, self.nursery, self.entropy = folder, nursery, SeededEntropy(seed)
+        self.nodes: dict[str, Peers] = {}
+        self.blobs: dict[str, Blobs] = {}
+        self.gone: set[str] = set()
+        """Nodes that accept no connections."""
+        self.streams: dict[str, list[trio.abc.Stream]] = {}
+        self.free = 1 << 40
+
+    def add(self, name: str) -> Peers:
+        blobs = self.blobs[name] = Blobs(self.folder / name.replace(":", "-"), lambda _: self.free)
+
+        async def make_again(image: str, digest: str) -> bool:
+            return False
+
+        self.nodes[name] = Peers(blobs, self.dial, self.entropy, make_again)
+        return self.nodes[name]
+
+    async def dial(self, name: str) -> trio.abc.Stream:
+        if name in self.gone:
+            raise OSError("connection refused")
+        ours, theirs = trio.testing.memory_stream_pair()
+        self.streams.setdefault(name, []).append(theirs)
+        self.nursery.start_soon(Server(self.nodes[name].answer).take, theirs)
+        return ours
+
+    async def kill(self, name: str) -> None:
+        """End a node without a word."""
+        self.gone.add(name)
+        for stream in self.streams.get(name, ()):
+            await trio.aclose_forcefully(stream)
+
+    async def get(self, name: str, digest: str, holders: Sequence[str]) -> Blob:
+        """Get a layer as an engine's pull does: again after a failure."""
+        blob = self.blobs[name].new(digest)
+        await self.nodes[name].fill(blob, Wanted("sha256:image", holders, name))
+        return blob
+
+
+@asynccontextmanager
+async def nodes(folder: Path, count: int, seed: str = "0") -> AsyncGenerator[Nodes, None]:
+    async with trio.open_nursery() as nursery:
+        found = Nodes(folder, nursery, seed)
+        for number in range(count):
+            found.add(f"{number}:1")
+        yield found
+        nursery.cancel_scope.cancel()
+
+
+async def test_ten_nodes_at_once_get_a_layer_that_its_source_sends_once(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with nodes(tmp_path, 11) as them:
+        layer = them.blobs["0:1"].add(LAYER)
+        async with trio.open_nursery() as nursery:
+            for number in range(1, 11):
+                nursery.start_soon(them.get, f"{number}:1", layer.digest, ["0:1"])
+        assert all(blobs.find(layer.digest).is_whole for blobs in them.blobs.values())  # type: ignore[union-attr]
+        assert them.nodes["0:1"].sent == len(LAYER)
+        assert max(node.sent for node in them.nodes.values()) <= 2 * len(LAYER)
+
+
+async def test_a_node_that_comes_later_gets_the_layer_from_one_that_has_it(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with nodes(tmp_path, 3) as them:
+        layer = them.blobs["0:1"].add(LAYER)
+        assert (await them.get("1:1", layer.digest, ["0:1"])).is_whole
+        assert (await them.get("2:1", layer.digest, ["0:1"])).is_whole
+        assert [them.nodes[name].sent for name in ("0:1", "1:1")] == [len(LAYER)] * 2
+
+
+async def test_a_node_behind_address_translation_receives_and_delays_nobody(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with nodes(tmp_path, 3) as them:
+        layer = them.blobs["0:1"].add(LAYER)
+        them.gone.add("1:1")  # nobody can connect to it
+        assert (await them.get("1:1", layer.digest, ["0:1"])).is_whole
+        assert (await them.get("2:1", layer.digest, ["0:1"])).is_whole
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_nodes_that_die_cost_no_other_node_its_layer(
+    tmp_path: Path, autojump_clock: MockClock, seed: int
+) -> None:
+    """Half of the nodes end at random moments. All others get the whole layer, while one copy is left."""
+    chance = random.Random(seed)
+    async with nodes(tmp_path, 8, str(seed)) as them:
+        layer = them.blobs["0:1"].add(LAYER)
+        doomed = chance.sample(range(1, 8), 3)
+
+        async def fall(name: str) -> None:
+            for _ in range(chance.randint(0, 40)):
+                await trio.lowlevel.checkpoint()
+            await them.kill(name)
+
+        async def want(name: str) -> None:
+            while not (await them.get(name, layer.digest, ["0:1"])).is_whole:
+                if name in them.gone:
+                    return
+                await trio.sleep(1)
+
+        with trio.fail_after(600):
+            async with trio.open_nursery() as nursery:
+                for number in range(1, 8):
+                    nursery.start_soon(want, f"{number}:1")
+                for number in doomed:
+                    nursery.start_soon(fall, f"{number}:1")
+        living = [them.blobs[f"{number}:1"].find(layer.digest) for number in range(1, 8) if number not in doomed]
+        assert all(blob is not None and blob.is_whole for blob in living)
+
+
+async def test_a_transfer_goes_on_where_it_ended(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with nodes(tmp_path, 2) as them:
+        layer = them.blobs["0:1"].add(LAYER)
+        half = them.blobs["1:1"].new(layer.digest)
+        half.begin(len(LAYER), 1)
+        half.write(LAYER[: len(LAYER) // 2])
+        assert (await them.get("1:1", layer.digest, ["0:1"])).is_whole
+        assert them.nodes["0:1"].sent == len(LAYER) // 2
+
+
+async def _fails(them: Nodes, digest: str) -> Any:
+    return (await them.get("1:1", digest, ["0:1"])).error
+
+
+async def _source_is_gone(them: Nodes) -> None:
+    them.gone.add("0:1")
+
+
+async def _disk_is_full(them: Nodes) -> None:
+    them.free = SPARE_BYTES + 1000
+
+
+@pytest.mark.parametrize(
+    ("fault", "kind", "text"),
+    [
+        (_source_is_gone, Unreachable, "no node that has it accepts connections"),
+        (_disk_is_full, NoRoom, "a layer needs 2.1 MB, and 0.0 MB are free"),
+    ],
+)
+async def test_a_failure_says_what_is_wrong(
+    tmp_path: Path, autojump_clock: MockClock, fault: Callable[[Nodes], Any], kind: type[Exception], text: str
+) -> None:
+    async with nodes(tmp_path, 2) as them:
+        layer = them.blobs["0:1"].add(LAYER)
+        await fault(them)
+        error = await _fails(them, layer.digest)
+        assert type(error) is kind
+        assert str(error) == text
+
+
+async def test_wrong_bytes_are_refused_and_none_of_them_kept(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with nodes(tmp_path, 2) as them:
+        layer = them.blobs["0:1"].add(LAYER)
+        path = tmp_path / "0-1" / layer.digest.partition(":")[2]
+        path.write_bytes(b"x" * len(LAYER))
+        blob = await them.get("1:1", layer.digest, ["0:1"])
+        assert str(blob.error) == "what arrived does not match its digest"
+        assert blob.have == 0

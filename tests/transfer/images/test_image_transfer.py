@@ -1,0 +1,122 @@
+"""An image goes from one node's engine into another's, through both their processes. A real engine plays both."""
+
+from __future__ import annotations
+
+import io
+import os
+import tarfile
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from swarm.ca.identity import PeerRole
+from swarm.executors.docker.connection.engine import Engine
+from swarm.ports.network.free_ports import free_port
+from swarm.transfer.client import TransferProcess
+from tests.wire.certs import TestCluster
+
+pytestmark = pytest.mark.needs("engine")
+
+
+@pytest.fixture(scope="module")
+def engine() -> Engine:
+    return Engine(os.environ)
+
+
+def built(engine: Engine, name: str, *layers: bytes) -> str:
+    """An image as a build makes it. Returns its id."""
+    context = io.BytesIO()
+    with tarfile.open(fileobj=context, mode="w") as tar:
+        lines = ["FROM scratch", *[f"COPY {number} /{number}" for number in range(len(layers))]]
+        for path, data in [("Dockerfile", "\n".join(lines).encode()), *((str(n), d) for n, d in enumerate(layers))]:
+            entry = tarfile.TarInfo(path)
+            entry.size = len(data)
+            tar.addfile(entry, io.BytesIO(data))
+    context.seek(0)
+    last = [*engine.api.build(fileobj=context, custom_context=True, tag=name, decode=True, rm=True)]  # type: ignore[no-untyped-call]
+    assert "error" not in last[-1], last[-1]
+    return str(engine.api.inspect_image(name)["Id"])  # type: ignore[no-untyped-call]
+
+
+@pytest.fixture
+def name(engine: Engine) -> Iterator[str]:
+    found = f"swarm-test-{os.getpid()}:1"
+    yield found
+    for image in engine.api.images():
+        for tag in image["RepoTags"] or ():
+            if f"/swarm-test-{os.getpid()}:" in f"/{tag}":
+                engine.api.remove_image(tag, force=True)
+
+
+@asynccontextmanager
+async def process(folder: Path, cluster: TestCluster, node_id: str, port: int) -> AsyncGenerator[TransferProcess, None]:
+    made = TransferProcess("/var/run/docker.sock", folder, port)
+    async with trio.open_nursery() as nursery:
+        started = trio.Event()
+        nursery.start_soon(made.run, cluster.credentials(node_id, PeerRole.WORKER), cluster.id, started)
+        await started.wait()
+        yield made
+        nursery.cancel_scope.cancel()
+
+
+async def test_an_image_and_its_next_version_come_whole_and_only_the_change_travels(
+    tmp_path: Path, engine: Engine, name: str
+) -> None:
+    base, cluster, (here, there) = os.urandom(3_000_000), TestCluster(), (free_port(), free_port())
+    make = partial(trio.to_thread.run_sync, built, engine, name, base)
+    async with (
+        process(tmp_path / "a", cluster, "a" * 25, here) as source,
+        process(tmp_path / "b", cluster, "b" * 25, there) as taker,
+    ):
+        for change in (b"one", b"two"):
+            id = await make(change)
+            offered: dict[str, Any] = (await source.ask("offer", image=name))["image"]
+            assert (offered["id"], offered["is_brought"]) == (id, False)
+            reference = f"{name}@{offered['digest']}"
+            order = {"image": reference, "holders": [f"127.0.0.1:{here}"], "me": f"127.0.0.1:{there}"}
+            brought = (await taker.ask("bring", **order))["image"]
+            assert (brought["id"], brought["digest"]) == (id, offered["digest"])
+        files = sum(path.stat().st_size for path in (tmp_path / "a" / "layers").iterdir())
+        assert files < 1.1 * len(base), "the layer that both versions have was written once"
+        assert {one["name"] for one in (await taker.ask("held"))["images"]} == {name}
+
+
+async def test_what_is_not_here_and_whoever_is_not_there_is_named(tmp_path: Path, name: str) -> None:
+    async with process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as alone:
+        missing = await alone.ask("offer", image=name)
+        assert missing == {"error": f"this machine's engine has no image {name}", "kind": "missing"}
+        order = {"image": f"{name}@sha256:{'0' * 64}", "holders": [f"127.0.0.1:{free_port()}"], "me": "127.0.0.1:1"}
+        assert (await alone.ask("bring", **order))["kind"] == "unreachable"
+
+
+async def test_a_node_of_another_cluster_gets_nothing(tmp_path: Path, engine: Engine, name: str) -> None:
+    here = free_port()
+    await trio.to_thread.run_sync(built, engine, name, b"secret")
+    async with (
+        process(tmp_path / "a", TestCluster(), "a" * 25, here) as source,
+        process(tmp_path / "b", TestCluster("cluster-b"), "b" * 25, free_port()) as stranger,
+    ):
+        offered = (await source.ask("offer", image=name))["image"]
+        order = {"image": f"{name}@{offered['digest']}", "holders": [f"127.0.0.1:{here}"], "me": "127.0.0.1:1"}
+        assert (await stranger.ask("bring", **order))["kind"] == "unreachable"
+
+
+async def test_bringing_an_image_does_not_move_a_name_that_was_built_here(
+    tmp_path: Path, engine: Engine, name: str
+) -> None:
+    other = name.replace(":1", ":2")
+    await trio.to_thread.run_sync(built, engine, name, b"shop")
+    blog = await trio.to_thread.run_sync(built, engine, other, b"blog")
+    async with process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as builder:
+        digest = (await builder.ask("offer", image=name))["image"]["digest"]
+        await builder.ask("offer", image=other)
+        assert "image" in await builder.ask("bring", image=f"{other}@{digest}", holders=[], me="127.0.0.1:1")
+        unused = name.replace(":1", ":3")
+        await builder.ask("bring", image=f"{unused}@{digest}", holders=[], me="127.0.0.1:1", assigns_name=False)
+    assert (await engine.inspect("image", other))["Id"] == blog
+    assert await engine.find("image", unused) is None

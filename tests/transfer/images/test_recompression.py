@@ -1,0 +1,195 @@
+"""Images whose layers an engine compresses in another way than the one that built them, as with another image store."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import json
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+from trio.testing import MockClock
+
+from swarm.http.server import Server
+from swarm.model.image import with_tag
+from swarm.ports.clock import SystemClock
+from swarm.ports.entropy import SeededEntropy
+from swarm.ports.storage.blobs import BlobBroken, Blobs
+from swarm.transfer.engine import EngineError, LocalEngine, Login
+from swarm.transfer.images.blob_exchange import Peers
+from swarm.transfer.images.catalog import Record
+from swarm.transfer.images.image_transfer import Transfer
+
+OCI, DOCKER = "application/vnd.oci.image.manifest.v1+json", "application/vnd.docker.distribution.manifest.v2+json"
+
+
+def digest_of(data: bytes) -> str:
+    return f"sha256:{hashlib.sha256(data).hexdigest()}"
+
+
+class Engine(LocalEngine):
+    """Keeps images unpacked, and compresses them at its own level for each push. With `keeps_all`, it keeps what it pulled."""
+
+    def __init__(self, level: int, kind: str, keeps_all: bool = False) -> None:
+        self.level, self.kind, self.keeps_all = level, kind, keeps_all
+        self.transfer: Transfer
+        self.blobs: Blobs
+        self.images: dict[str, tuple[bytes, bytes]] = {}
+        """Id: configuration and layer."""
+        self.pulled: dict[str, dict[str, bytes]] = {}
+        self.tags: dict[str, str] = {}
+
+    def build(self, name: str, content: bytes) -> None:
+        config = json.dumps({"rootfs": {"diff_ids": [digest_of(content)]}}).encode()
+        self.images[digest_of(config)] = config, content
+        self.tags[name] = digest_of(config)
+
+    async def inspect(self, image: str) -> dict[str, Any] | None:
+        id = self.tags.get(with_tag(image), image)
+        return {"Id": id} if id in self.images else None
+
+    async def names(self, pattern: str) -> dict[str, str]:
+        return {name: id for name, id in self.tags.items() if name.startswith(pattern.rstrip("*"))}
+
+    async def tag(self, image: str, repository: str, tag: str) -> None:
+        self.tags[f"{repository}:{tag}"] = image
+
+    async def untag(self, name: str) -> None:
+        self.tags.pop(name, None)
+
+    async def push(self, repository: str, tag: str, login: Login) -> AsyncGenerator[dict[str, Any], None]:
+        id = self.tags[f"{repository}:{tag}"]
+        config, content = self.images[id]
+        layer = gzip.compress(content, self.level, mtime=0)
+        parts = [{"digest": digest_of(data), "size": len(data)} for data in (config, layer)]
+        manifest = json.dumps({"mediaType": self.kind, "config": parts[0], "layers": parts[1:]}).encode()
+        blobs = self.pulled.get(id) or {digest_of(data): data for data in (config, layer, manifest)}
+        for data in blobs.values():
+            self.blobs.add(data)
+        yield {"aux": {"Digest": [*blobs][-1]}}
+
+    async def pull(self, repository: str, digest: str, login: Login) -> AsyncGenerator[dict[str, Any], None]:
+        came = {}
+        manifest = json.loads(await self.read(digest))
+        for part in (manifest["config"], *manifest["layers"]):
+            came[part["digest"]] = await self.read(part["digest"])
+        config, layer = came.values()
+        content = gzip.decompress(layer)
+        assert json.loads(config)["rootfs"]["diff_ids"] == [digest_of(content)]
+        id = digest_of(config)
+        self.images[id], self.tags[f"{repository}@{digest}"] = (config, content), id
+        if self.keeps_all:
+            self.pulled[id] = {**came, digest: json.dumps(manifest).encode()}
+        yield {"status": "Pulled"}
+
+    async def read(self, digest: str) -> bytes:
+        try:
+            blob = await self.transfer.get(digest)
+            assert blob is not None
+            return await blob.content()
+        except BlobBroken as error:
+            raise EngineError(str(error)) from None
+
+
+class Node:
+    """An engine with its process, which can start again."""
+
+    def __init__(
+        self, folder: Path, network: dict[str, Node], name: str, nursery: trio.Nursery, engine: Engine
+    ) -> None:
+        self.folder, self.network, self.name, self.nursery, self.engine = folder / name, network, name, nursery, engine
+        self.start()
+
+    def start(self) -> None:
+        """Start the process, without the layers that the one before had."""
+        blobs, entropy = Blobs(self.folder), SeededEntropy(self.name)
+        record = Record(self.folder.with_suffix(".json"))
+        made = Transfer(self.engine, blobs, record, Login(1, ""), SystemClock(), entropy, self.nursery)
+        made.peers = Peers(blobs, self.dial, entropy, made.make_again)
+        self.transfer = self.engine.transfer = made
+        self.engine.blobs = blobs
+        self.network[self.name] = self
+
+    async def dial(self, name: str) -> trio.abc.Stream:
+        if name not in self.network:
+            raise OSError("connection refused")
+        ours, theirs = trio.testing.memory_stream_pair()
+        self.nursery.start_soon(Server(self.network[name].transfer.peers.answer).take, theirs)
+        return ours
+
+    async def bring(self, image: str, *holders: str) -> str:
+        """Get an image from other nodes. Returns the digest by which its manifest was found."""
+        known = await self.transfer.bring(image, holders, self.name, lambda text: None)
+        assert f"{known.name}@{known.digest}" == image
+        return known.made or known.digest
+
+
+async def test_an_image_outlives_the_engine_that_can_write_its_layers(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    network: dict[str, Node] = {}
+    async with trio.open_nursery() as nursery:
+        new = Node(tmp_path, network, "new", nursery, Engine(1, OCI, keeps_all=True))
+        old = Node(tmp_path, network, "old", nursery, Engine(9, DOCKER))
+        other = Node(tmp_path, network, "other", nursery, Engine(9, DOCKER))
+        newer = Node(tmp_path, network, "newer", nursery, Engine(1, OCI, keeps_all=True))
+        new.engine.build("app:latest", b"content " * 1000)
+        offered = await new.transfer.offer("app", lambda text: None)
+        image = f"app:latest@{offered.digest}"
+        assert await old.bring(image, "new") == offered.digest
+        del network["new"]
+        old.start()
+        made = await other.bring(image, "new", "old")
+        assert made != offered.digest, "the layer is another file, with the same content"
+        assert other.engine.images == old.engine.images == new.engine.images
+        del network["old"]
+        for node in (other, newer):
+            node.start()
+        assert await newer.bring(image, "other") == made
+        newer.start()
+        assert await old.bring(image, "newer") == made, "it has the image already"
+        assert {one.digest for node in (old, other, newer) for one in await node.transfer.held()} == {offered.digest}
+        nursery.cancel_scope.cancel()
+
+
+async def test_another_manifest_of_the_same_layers_changes_nothing(tmp_path: Path, autojump_clock: MockClock) -> None:
+    """Engines before the containerd store write Docker's kind of manifests, and the cluster knows an image by its first one."""
+    network: dict[str, Node] = {}
+    async with trio.open_nursery() as nursery:
+        new = Node(tmp_path, network, "new", nursery, Engine(9, OCI))
+        old = Node(tmp_path, network, "old", nursery, Engine(9, DOCKER))
+        new.engine.build("app:latest", b"content")
+        image = f"app:latest@{(await new.transfer.offer('app', lambda text: None)).digest}"
+        await old.bring(image, "new")
+        del network["new"]
+        old.start()
+        assert await Node(tmp_path, network, "third", nursery, Engine(9, DOCKER)).bring(image, "old") in image
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_node_cannot_give_another_image_in_its_place(tmp_path: Path, autojump_clock: MockClock) -> None:
+    network: dict[str, Node] = {}
+    async with trio.open_nursery() as nursery:
+        new = Node(tmp_path, network, "new", nursery, Engine(1, OCI))
+        bad = Node(tmp_path, network, "bad", nursery, Engine(9, DOCKER))
+        new.engine.build("app:latest", b"content")
+        offered = await new.transfer.offer("app", lambda text: None)
+        image = f"app:latest@{offered.digest}"
+        await bad.bring(image, "new")
+        del network["new"]
+        bad.start()
+        bad.engine.build("evil:latest", b"other content")
+        evil = await bad.transfer.offer("evil", lambda text: None)
+
+        async def lie(image: str, digest: str) -> bool | str:
+            return evil.digest if image == offered.digest else True
+
+        bad.transfer.peers = Peers(bad.engine.blobs, bad.dial, SeededEntropy("0"), lie)
+        bad.engine.blobs.add(offered.manifests[offered.digest].encode())
+        with pytest.raises(BlobBroken, match="is another image"):
+            await Node(tmp_path, network, "third", nursery, Engine(9, DOCKER)).bring(image, "bad")
+        nursery.cancel_scope.cancel()

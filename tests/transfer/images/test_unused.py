@@ -1,0 +1,42 @@
+"""Which images of an engine `swarm image prune --all` may take."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarm.transfer.engine import LocalEngine, UnusedImage
+
+PLACE = "127.0.0.1:5000"
+
+
+class Engine(LocalEngine):
+    """Answers as engines do: old ones give nameless images the name `<none>`, new ones none."""
+
+    def __init__(self) -> None:
+        self.removed: list[str] = []
+
+    async def images(self) -> list[dict[str, Any]]:
+        return [
+            {"Id": "used", "RepoTags": ["db:1"], "RepoDigests": [], "Size": 1},
+            {"Id": "pushed", "RepoTags": [f"{PLACE}/images:1"], "RepoDigests": None, "Size": 1},
+            {"Id": "old", "RepoTags": ["<none>:<none>"], "RepoDigests": ["<none>@<none>"], "Size": 2},
+            {"Id": "new", "RepoTags": ["web:1", "swarm.invalid/web:1"], "RepoDigests": ["web@sha256:1"], "Size": 3},
+            {"Id": "bare", "RepoTags": None, "Size": 4},
+        ]
+
+    async def used_images(self) -> set[str]:
+        return {"used"}
+
+    async def remove(self, name: str) -> bool:
+        self.removed.append(name)
+        return name != "web:1"
+
+
+async def test_what_no_container_uses_can_go_but_not_what_is_just_pushed() -> None:
+    engine = Engine()
+    assert await engine.unused_images(PLACE) == [
+        UnusedImage("old", (), 2), UnusedImage("new", ("web:1", "web@sha256:1"), 3), UnusedImage("bare", (), 4)
+    ]  # fmt: skip
+    assert await engine.remove_unused({"id": "old", "names": []})
+    assert not await engine.remove_unused({"id": "new", "names": ["web:1", "web@sha256:1"]})
+    assert engine.removed == ["old", "web:1", "web@sha256:1", "new"]

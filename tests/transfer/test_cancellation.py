@@ -1,0 +1,74 @@
+"""Orders about volumes that the leader has taken back. The daemon's side and the process's side, with a socket between them."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+import trio
+import trio.testing
+
+from swarm.transfer import process
+from swarm.transfer.client import TransferProcess
+
+ORDERS = {
+    "take-volume": {"volume": "data"},
+    "take-copy": {"volumes": ["log", "data"]},
+    "use-copy": {"volumes": ["data"]},
+}
+PATIENCE_S = 60
+
+
+class Work:
+    """The first order goes on until it is given up, and then for as long as its thread takes."""
+
+    def __init__(self) -> None:
+        self.began, self.given_up, self.thread_ends = trio.Event(), trio.Event(), trio.Event()
+        self.is_writing = False
+
+    async def __call__(self, order: Mapping[str, Any]) -> dict[str, Any]:
+        if self.began.is_set():
+            return {"beside": self.is_writing}
+        self.is_writing = True
+        self.began.set()
+        try:
+            return await trio.sleep_forever()
+        finally:
+            self.given_up.set()
+            with trio.move_on_after(PATIENCE_S, shield=True):
+                await self.thread_ends.wait()
+            self.is_writing = False
+
+
+@pytest.mark.parametrize("first", ["take-volume", "take-copy"])
+@pytest.mark.parametrize("second", ORDERS)
+async def test_it_ends_and_the_next_one_waits_for_that(first: str, second: str, tmp_path: Path) -> None:
+    """Else it goes on writing old blocks, and at its end deletes the files that the next one has brought."""
+    work, daemon, nothing = Work(), TransferProcess("", tmp_path), cast("Any", None)
+    workers = cast("Any", SimpleNamespace(take=work, use=work, give=work, end=work, set_aside=work))
+    orders = process.Orders(nothing, nothing, 0, workers, workers, workers)
+    ours, theirs = (trio.SocketStream(trio.socket.from_stdlib_socket(one)) for one in socket.socketpair())
+    daemon._link, found = ours, list[dict[str, Any]]()
+
+    async def ask(do: str) -> None:
+        found.append(await daemon.ask(do, **ORDERS[do]))
+
+    with trio.fail_after(PATIENCE_S):
+        async with ours, theirs, trio.open_nursery() as nursery:
+            nursery.start_soon(process._follow, theirs, nothing, orders, nursery, lambda: True)
+            nursery.start_soon(daemon._read, ours)
+            async with trio.open_nursery() as asking:
+                asking.start_soon(ask, first)
+                await work.began.wait()
+                asking.cancel_scope.cancel()
+            await work.given_up.wait()
+            async with trio.open_nursery() as asking:
+                asking.start_soon(ask, second)
+                await trio.testing.wait_all_tasks_blocked()
+                work.thread_ends.set()
+            nursery.cancel_scope.cancel()
+    assert found == [{"beside": False}]

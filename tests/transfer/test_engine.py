@@ -1,0 +1,67 @@
+"""An engine that restarts in the middle of an answer costs one request, and is asked again later."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+
+from swarm.transfer import engine as module
+from swarm.transfer.engine import EngineError, LocalEngine, Login, NoEngine
+
+BEGUN = b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n" + b'{"status": "Preparing"}\n'
+
+
+@asynccontextmanager
+async def ending_engine(folder: Path, answer: bytes, then_s: float = 0) -> AsyncIterator[LocalEngine]:
+    """An engine that ends after these bytes, and some time."""
+    listening = trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_STREAM)
+    await listening.bind(str(folder / "engine"))
+    listening.listen()
+
+    async def serve(stream: trio.SocketStream) -> None:
+        async with stream:
+            if answer:
+                await stream.receive_some()
+                await stream.send_all(answer)
+            await trio.sleep(then_s)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.serve_listeners, serve, [trio.SocketListener(listening)])
+        yield LocalEngine(str(folder / "engine"))
+        nursery.cancel_scope.cancel()
+
+
+async def _push(engine: LocalEngine) -> None:
+    async for _ in engine.push("127.0.0.1:5/app", "1", Login(5, "secret")):
+        pass
+
+
+async def _inspect(engine: LocalEngine) -> None:
+    await engine.inspect("app:1")
+
+
+async def _name(engine: LocalEngine) -> None:
+    await engine.tag("app:1", "x" * 4_000_000, "1")
+
+
+@pytest.mark.parametrize(("ask", "answer"), [(_inspect, BEGUN), (_push, BEGUN), (_name, b"")])
+async def test_an_engine_that_ends_is_one_that_does_not_answer(
+    tmp_path: Path, ask: Callable[[LocalEngine], Awaitable[None]], answer: bytes
+) -> None:
+    """It ends within its answer, or while it is asked."""
+    async with ending_engine(tmp_path, answer) as engine:
+        with pytest.raises(NoEngine):
+            await ask(engine)
+
+
+@pytest.mark.parametrize("answer", [b"", BEGUN])
+async def test_a_push_of_which_nothing_is_heard_ends(
+    tmp_path: Path, answer: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Other pushes wait for it."""
+    monkeypatch.setattr(module, "SILENCE_S", 0.1)
+    async with ending_engine(tmp_path, answer, 60) as engine:
+        with trio.fail_after(10), pytest.raises(EngineError, match="has said nothing for"):
+            await _push(engine)

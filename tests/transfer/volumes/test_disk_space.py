@@ -1,0 +1,137 @@
+"""A move or a copy is refused before it fills the other node's disk, and never if it fits."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from swarm.http.values import HttpRequest
+from swarm.ports.storage import tree_room
+from tests.transfer.volumes import test_migration as moves
+from tests.transfer.volumes import test_replication as copies
+
+MIB = 1 << 20
+
+
+def used_bytes(folder: Path) -> int:
+    files = {info.st_ino: info.st_blocks for info in (path.lstat() for path in folder.rglob("*") if path.is_file())}
+    return 512 * sum(files.values())
+
+
+class Disk:
+    """What the kernel says of the receiver's file system. All that is free is reserved for root."""
+
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.folder, self.size_bytes, self._mounts = folder / "there", 2 * MIB, folder / "mountinfo"
+        self.be("ext4")
+        monkeypatch.setattr(tree_room, "MOUNTS", self._mounts)
+        monkeypatch.setattr(os, "statvfs", self._statvfs)
+
+    def be(self, kind: str) -> None:
+        device = self._mounts.parent.stat().st_dev
+        self._mounts.write_text(f"1 0 {os.major(device)}:{os.minor(device)} / / rw - {kind} /dev/disk rw\n")
+
+    def _statvfs(self, path: object) -> SimpleNamespace:
+        free_bytes = max(0, self.size_bytes - used_bytes(self.folder))
+        return SimpleNamespace(f_frsize=1, f_blocks=self.size_bytes, f_bfree=free_bytes, f_bavail=0)
+
+
+@pytest.fixture
+def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Disk:
+    return Disk(tmp_path, monkeypatch)
+
+
+def table(folder: Path, size_bytes: int, name: str = "data/_data/table") -> Path:
+    (folder / "here" / name).write_bytes(os.urandom(size_bytes))
+    return folder / "here" / name
+
+
+async def test_a_move_is_refused_before_it_writes_and_goes_on_with_room(tmp_path: Path, disk: Disk) -> None:
+    async with moves.pair(tmp_path) as them:
+        data = table(tmp_path, 3 * MIB).read_bytes()
+        for _ in range(2):
+            error = (await them.take())["error"]
+            assert f"no room in {tmp_path}/there/data: volume data needs up to 3 MiB, and 2 MiB are free" in error
+            assert "`swarm volume move data NODE`" in error and used_bytes(disk.folder) == 0
+        disk.size_bytes = 3 * MIB
+        assert await them.take() == await them.take("last") == {}
+        assert (tmp_path / "there/data/_data/table").read_bytes() == data
+
+
+@pytest.mark.parametrize("kind", ["holes", "zeros", "reserved", "names", "link"])
+async def test_what_takes_no_room_there_does_not_count(kind: str, tmp_path: Path, disk: Disk) -> None:
+    async with moves.pair(tmp_path) as them:
+        path = table(tmp_path, MIB)
+        with path.open("ab") as file:
+            if kind == "holes":
+                file.truncate(20 * MIB)
+            elif kind == "zeros":
+                file.write(bytes(5 * MIB))
+            elif kind == "reserved":
+                os.posix_fallocate(file.fileno(), 0, 5 * MIB)
+            elif kind == "link":
+                path.with_name("link").symlink_to(table(tmp_path, 3 * MIB, "outside"))
+        for number in range(3) if kind == "names" else ():
+            os.link(path, path.with_name(f"name{number}"))
+        assert await them.take() == await them.take("last") == {}
+        assert (tmp_path / "there/data/_data/table").read_bytes() == path.read_bytes()
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+async def test_what_has_arrived_counts_as_room(is_forgotten: bool, tmp_path: Path, disk: Disk) -> None:
+    async with moves.pair(tmp_path) as them:
+        table(tmp_path, 2 * MIB)
+        assert await them.take() == {}
+        if is_forgotten:
+            them.giver._given.clear()
+            await them.give()
+        assert await them.take() == {}
+        table(tmp_path, MIB, "data/_data/more")
+        assert "needs up to 1 MiB, and 0 B are free" in (await them.take())["error"]
+
+
+@pytest.mark.parametrize("kind", ["btrfs", "zfs", "unknown"])
+async def test_a_disk_that_may_compress_is_tried(kind: str, tmp_path: Path, disk: Disk) -> None:
+    disk.be(kind)
+    async with moves.pair(tmp_path) as them:
+        table(tmp_path, 3 * MIB)
+        assert await them.take() == {}
+
+
+async def test_a_source_that_knows_nothing_of_room_sends_its_data(
+    tmp_path: Path, disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    value = HttpRequest.value
+
+    def without_room(self: HttpRequest, name: str, *more: Any) -> str:
+        return "" if name == "room" else value(self, name, *more)
+
+    monkeypatch.setattr(HttpRequest, "value", without_room)
+    async with moves.pair(tmp_path) as them:
+        table(tmp_path, 3 * MIB)
+        assert await them.take() == await them.take("last") == {}
+
+
+async def test_a_copy_is_refused_before_it_writes_or_pauses(tmp_path: Path, disk: Disk) -> None:
+    async with copies.pair(tmp_path) as them:
+        table(tmp_path, MIB)
+        table(tmp_path, 2 * MIB, "log/_data/wal")
+        error = (await them.copy("m1"))["error"]
+        assert "volume log needs up to 2 MiB, and 1 MiB are free" in error, "each would fit by itself"
+        assert used_bytes(disk.folder / "log") == 0 and them.here.pauses == 0
+        disk.size_bytes = 4 * MIB
+        assert "error" not in await them.copy("m1")
+
+
+async def test_next_replica_needs_room_only_for_new_data_also_after_a_restart(tmp_path: Path, disk: Disk) -> None:
+    async with copies.pair(tmp_path) as them:
+        data = table(tmp_path, 3 * MIB // 2).read_bytes()
+        assert "error" not in await them.copy("m1")
+        assert "error" not in await them.copy("m2", "m1")
+        them.taker._taken.clear()
+        assert "error" not in await them.copy("m3", "m2")
+        assert them.kept()["_copy-m3"] == {"table": data}

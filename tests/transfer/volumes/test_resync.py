@@ -1,0 +1,177 @@
+"""Replication rounds after a restart of the source, the target or both. Two nodes in one process, with real files."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import time
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+from attrs import evolve
+
+from swarm.ports.storage import tree_copy, tree_manifest
+from swarm.ports.storage.tree_copy import BLOCK_BYTES
+from swarm.ports.storage.tree_receiver import Receiver
+from swarm.ports.storage.tree_room import Room, room_of
+from swarm.transfer.engine import LocalEngine
+from swarm.transfer.volumes import migration as volume_data
+from swarm.transfer.volumes import replication as copy_data
+from swarm.transfer.volumes.replication import MomentCopies
+from tests.ports.storage.test_tree_manifest import inspect
+from tests.transfer.volumes.test_replication import Pair, pair
+
+FILE_BYTES = 200 * BLOCK_BYTES
+
+
+@pytest.fixture
+def received(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Record the size of each part that a receiver gets."""
+    sizes, write = list[int](), Receiver.write
+
+    def record(self: Receiver, data: bytes) -> None:
+        sizes.append(len(data))
+        write(self, data)
+
+    monkeypatch.setattr(Receiver, "write", record)
+    monkeypatch.setattr(tree_copy, "YOUNG_NS", 0)
+    return sizes
+
+
+@asynccontextmanager
+async def restarted(folder: Path, received: list[int], sides: str = "source target") -> AsyncGenerator[Pair, None]:
+    """Yield two nodes that made the replica m1 before the restart. Since then, one block of the file `changed` was written."""
+    async with pair(folder) as nodes:
+        for name in ("same", "changed"):
+            nodes.write(f"data/_data/{name}", os.urandom(FILE_BYTES))
+        assert "error" not in await nodes.copy("m1")
+        if "source" in sides:
+            nodes.giver = MomentCopies(cast("LocalEngine", nodes.here), nodes.dial, folder / "give")
+        if "target" in sides:
+            nodes.taker = MomentCopies(cast("LocalEngine", nodes.there), nodes.dial, folder / "take")
+        with (folder / "here/data/_data/changed").open("r+b") as opened:
+            opened.write(b"changed")
+        received.clear()
+        yield nodes
+
+
+async def replicate(nodes: Pair, snapshot: str = "m2", base: str = "m1") -> None:
+    assert "error" not in await nodes.copy(snapshot, base)
+    assert nodes.kept()[f"_copy-{snapshot}"] == {
+        it.name: it.read_bytes() for it in nodes.folder.glob("here/data/_data/*")
+    }
+
+
+@pytest.mark.parametrize("sides", ["source", "target", "source target"])
+async def test_round_after_a_restart_sends_only_changes(sides: str, tmp_path: Path, received: list[int]) -> None:
+    async with restarted(tmp_path, received, sides) as nodes:
+        base = inspect(tmp_path / "there/data/_copy-m1")
+        await replicate(nodes)
+        assert sum(received) < 2 * BLOCK_BYTES
+        assert (tmp_path / "there/data/_copy-m2/same").samefile(tmp_path / "there/data/_copy-m1/same")
+        assert inspect(tmp_path / "there/data/_copy-m1") == base
+
+
+async def test_hole_made_during_the_restart_is_a_hole_in_the_replica(tmp_path: Path, received: list[int]) -> None:
+    async with restarted(tmp_path, received) as nodes:
+        nodes.write("data/_data/changed", bytes(FILE_BYTES))
+        await replicate(nodes)
+        assert (tmp_path / "there/data/_copy-m2/changed").stat().st_blocks * 512 < BLOCK_BYTES
+
+
+async def test_no_manifest_is_read_without_a_restart(
+    tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(tree_manifest, "describe")
+    async with restarted(tmp_path, received, sides="") as nodes:
+        await replicate(nodes)
+
+
+async def test_source_of_an_earlier_release_gets_no_manifest(
+    tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with restarted(tmp_path, received) as nodes:
+        answer = nodes.giver.answer
+
+        async def answer_without_bases(request: Any) -> Any:
+            found: Any = await answer(request)
+            if not request.value("origins"):
+                return found
+            return evolve(found, body=json.dumps({"origins": json.loads(found.body)["origins"]}).encode())
+
+        monkeypatch.setattr(nodes.giver, "answer", answer_without_bases)
+        await replicate(nodes)
+        assert sum(received) > 2 * FILE_BYTES
+
+
+@pytest.mark.parametrize("fault", ["too large", "unreadable"])
+async def test_unusable_manifest_falls_back_to_a_full_copy(
+    fault: str, tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(root: Path) -> Iterator[bytes]:
+        yield b"\xc0"
+        raise OSError(errno.EIO, "Input/output error")
+
+    async with restarted(tmp_path, received) as nodes:
+        if fault == "too large":
+            monkeypatch.setattr(tree_manifest, "MANIFEST_BYTES_MAX", 1000)
+        else:
+            monkeypatch.setattr(tree_manifest, "describe", fail)
+        await replicate(nodes)
+        assert sum(received) > 2 * FILE_BYTES
+
+
+async def test_broken_round_resumes_from_its_partial_replica(
+    tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with restarted(tmp_path, received) as nodes:
+        nodes.write("data/_data/changed", os.urandom(FILE_BYTES))
+        write = Receiver.write
+
+        def write_half(self: Receiver, data: bytes) -> None:
+            write(self, data)
+            if sum(received) > FILE_BYTES // 2:
+                raise OSError(errno.EIO, "Input/output error")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Receiver, "write", write_half)
+            assert "error" in await nodes.copy("m2", "m1")
+        await replicate(nodes)
+        assert sum(received) < 1.5 * FILE_BYTES
+
+
+async def test_slow_reads_happen_before_the_pause_and_trip_no_timeout(
+    tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with restarted(tmp_path, received) as nodes:
+        is_part_due, steps = tree_manifest._is_part_due, list[bool]()
+
+        def step_slowly(count: int) -> bool:
+            time.sleep(0.08)
+            steps.append(bool(nodes.here.paused))
+            return is_part_due(count)
+
+        monkeypatch.setattr(tree_manifest, "_is_part_due", step_slowly)
+        monkeypatch.setattr(tree_manifest, "QUIET_BYTES", tree_manifest._READ_BYTES)
+        monkeypatch.setattr(volume_data, "SILENCE_S", 0.7)  # each side takes longer for the volume `data`
+        await replicate(nodes)
+        assert steps and not any(steps)
+
+
+async def test_room_check_counts_the_base_and_refuses_what_cannot_fit(
+    tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def measure_small_disk(receiver: Receiver) -> Room:
+        return Room(FILE_BYTES + 10 * BLOCK_BYTES, (room_of(receiver) or Room()).held_bytes)
+
+    async with restarted(tmp_path, received) as nodes:
+        monkeypatch.setattr(copy_data, "room_of", measure_small_disk)
+        monkeypatch.setattr("swarm.ports.storage.tree_room._is_plain", lambda folder: True)
+        nodes.write("data/_data/new", os.urandom(2 * FILE_BYTES))
+        assert "no room" in (await nodes.copy("m2", "m1"))["error"]
+        (tmp_path / "here/data/_data/new").unlink()
+        await replicate(nodes)  # a full copy would not fit
