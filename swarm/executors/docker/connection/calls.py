@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager, suppress
 from typing import Any, TypeAlias
 
 import trio
 from attrs import define, field
 
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.http.client import BadAnswer, fetch, read
+from swarm.http.docker_client import DockerClient, EngineError, EngineUnavailable, parse_error_message
 from swarm.http.values import Response, header
 
 PART_BYTES = 64 * 1024
 HEAD_BYTES_MAX = 64 * 1024
 ANSWER_S = 60.0
 CLOSED = "the Docker Engine closed the connection"
-JSON = (("Content-Type", "application/json"),)
 
 Dial: TypeAlias = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
 """Connects to the engine; None when that is impossible."""
@@ -32,27 +30,13 @@ class EngineCalls:
 
     async def ask(self, method: str, target: str, body: Any = None) -> Any:
         """The JSON value of an answer; None if it has no body."""
-        with trio.move_on_after(ANSWER_S):
-            answer = await self.open(method, target, b"" if body is None else json.dumps(body).encode())
-            try:
-                data = await read(answer)
-            except BadAnswer as error:
-                raise TemporaryError(f"the Docker Engine failed: {error}") from None
-            try:
-                return json.loads(data) if data else None
-            except (ValueError, RecursionError):
-                raise TemporaryError(f"the Docker Engine answered {data[:80]!r}, which is not JSON") from None
-        raise TemporaryError(f"the Docker Engine did not answer within {ANSWER_S:g} s")
+        with _translate_engine_errors():
+            return await DockerClient(self._connection).call(method, target, body=body, timeout_s=ANSWER_S)
 
     async def open(self, method: str, target: str, body: bytes = b"") -> Response:
         """An answer whose body is read as it arrives. Raises `ExecutorError` for a refusal."""
-        try:
-            answer = await fetch(await self._connection(), method, target, JSON if body else (), body)
-            if answer.status < 300:
-                return answer
-            raise ExecutorError(refusal(await read(answer)))
-        except BadAnswer as error:
-            raise TemporaryError(f"the Docker Engine failed: {error}") from None
+        with _translate_engine_errors():
+            return await DockerClient(self._connection).open(method, target, body=body)
 
     async def hijack(self, method: str, target: str, head: tuple[str, ...], body: bytes = b"") -> Hijacked:
         """A connection on which the request's body, or an upgraded stream, follows."""
@@ -76,10 +60,18 @@ class EngineCalls:
 
 def refusal(body: bytes) -> str:
     """The engine's words."""
+    return f"the Docker Engine refused: {parse_error_message(body)}"
+
+
+@contextmanager
+def _translate_engine_errors() -> Iterator[None]:
+    """Convert the errors of `DockerClient` to those that executors raise."""
     try:
-        return f"the Docker Engine refused: {json.loads(body)['message']}"
-    except (ValueError, KeyError, TypeError):
-        return f"the Docker Engine refused: {body.decode('utf-8', 'replace').strip()}"
+        yield
+    except EngineUnavailable as error:
+        raise TemporaryError(str(error)) from None
+    except EngineError as error:
+        raise ExecutorError(f"the Docker Engine refused: {error}") from None
 
 
 @define(eq=False)
