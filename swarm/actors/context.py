@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from swarm.ports.storage.volume_storage import VolumeAccess
     from swarm.runtime.local import LocalRef
     from swarm.runtime.ref import Ref
-    from swarm.transfer.service import ImageMover
+    from swarm.transfer.service import TransferService
     from swarm.wire.local import LocalListener
     from swarm.wire.routing.links import Links
     from swarm.wire.routing.router import Router
@@ -175,7 +175,7 @@ class NodePorts(Protocol):
         """The runtimes that the node was configured with. `SwarmError` when one of them is not available."""
         ...
 
-    def image_mover(self, executor: SharesImages, state: StateDir) -> ImageMover:
+    def image_mover(self, executor: SharesImages, state: StateDir) -> TransferService:
         """What moves images between this executor's engine and other nodes."""
         ...
 

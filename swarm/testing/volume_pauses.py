@@ -12,11 +12,11 @@ from math import inf
 import trio
 from attrs import define, field
 
+from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.tree_copy import CopyBroken
 from swarm.testing.world import World
-from swarm.transfer.engine import EngineError, NoEngine
-from swarm.transfer.volumes.pauses import CHECK_S, ContainerPauses
+from swarm.transfer.volumes.pauses import UNPAUSE_RETRY_S, ContainerPauses
 
 CALL_S = (0.01, 0.05)
 LATE_S = (0.1, 2.0)
@@ -53,10 +53,10 @@ class _Ports:
         if self._is_alive:  # the engine completes a call whose client has gone
             self.machine.paused_from[container] = trio.current_time() + takes_s
         if self.loses_answers:
-            raise NoEngine("the engine does not answer")
+            raise EngineUnavailable("the engine does not answer")
         await trio.sleep(takes_s)
 
-    async def go_on(self, container: str) -> None:
+    async def unpause(self, container: str) -> None:
         await trio.lowlevel.checkpoint()
         if self._is_alive:
             if self.machine.paused_from.get(container, inf) > trio.current_time():
@@ -83,7 +83,7 @@ async def pause_for_snapshot(world: World, entropy: Entropy, containers: Sequenc
     pauses, is_ended = ContainerPauses(ports, ports), fault in ("stopped", "killed")
     try:
         with trio.fail_at(ends_at if is_ended else inf):
-            async with pauses.take_turn(), pauses.pause(containers):
+            async with pauses.lock(), pauses.pause(containers):
                 await trio.sleep(SNAPSHOT_S)
     except (EngineError, trio.TooSlowError):
         world.fault(f"pause-{fault}")
@@ -98,7 +98,7 @@ async def pause_for_snapshot(world: World, entropy: Entropy, containers: Sequenc
 
 async def _check_recovery(world: World, machine: _Machine, pauses: ContainerPauses) -> None:
     await trio.sleep(CALL_S[1])  # starting a process takes longer than a call
-    with trio.move_on_after(LATE_S[1] + 2 * CHECK_S):
+    with trio.move_on_after(LATE_S[1] + 2 * UNPAUSE_RETRY_S):
         await pauses.run()
     for container in machine.paused_from:
         world.checkers.fail(f"container {container} stays paused after a replication round")

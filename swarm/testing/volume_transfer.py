@@ -8,18 +8,15 @@ is in `volume_pauses.py`. As with the real process, tickets and unfinished passe
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack
 from functools import partial
 from math import inf
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 from attrs import define, evolve, field
 
-from swarm.model.states import MoveStep
-from swarm.plan.volumes.node_rules import decode_generation, format_day
+from swarm.plan.volumes.node_rules import format_day
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage import volume_procedures as procedures
 from swarm.ports.storage.kept_copies import PauseTooLong
@@ -31,12 +28,12 @@ from swarm.testing.sim.net import Life
 from swarm.testing.sim.volume_disk import Tree, VolumeDisk
 from swarm.testing.volume_pauses import pause_for_snapshot
 from swarm.testing.world import World
-from swarm.transfer.volumes.migration import NotOrdered, carried_out
+from swarm.transfer import messages as transfer
+from swarm.transfer.volumes.execution import UnknownTransferToken, VolumeLocks, catch_volume_errors, list_volumes
 from swarm.wire.messages.volume_moves import ReportCopyKept, ReportVolumeCopied
 
 T = TypeVar("T")
-Order: TypeAlias = Mapping[str, Any]
-Result: TypeAlias = dict[str, Any]
+Offer = TypeVar("Offer", transfer.SendVolume, transfer.SendSnapshot)
 
 CONNECT_S = 5.0
 STEP_S = (0.0, 0.1)
@@ -62,13 +59,13 @@ class _Process:
 
     disk: VolumeDisk
     life: Life
-    offers: dict[tuple[str, str], Order] = field(factory=dict)
-    """The latest `give-volume` and `give-copy` order, by that name and volume."""
+    offers: dict[tuple[type, str], transfer.SendVolume | transfer.SendSnapshot] = field(factory=dict)
+    """The latest request to send, by its class and volume."""
     finished: dict[str, float] = field(factory=dict)
     """By ticket: when the snapshot of a finished round was taken."""
     given_up: dict[str, float] = field(factory=dict)
     """By ticket: when a round was given up."""
-    turns: defaultdict[str, trio.Lock] = field(factory=lambda: defaultdict(trio.Lock))
+    locks: VolumeLocks = field(factory=VolumeLocks)
 
 
 class SimTransfer:
@@ -93,17 +90,17 @@ class SimTransfer:
             if waited_s < ORDER_DELAY_S:
                 self._world.checkers.fail(f"a target reports an error {waited_s:.1f} s after it overtook its source")
 
-    def orders(self) -> Mapping[str, Callable[..., Awaitable[Result]]]:
+    def orders(self) -> Mapping[type, Callable[[SimMachine, Any], Awaitable[object]]]:
         """Return the handlers for `EngineHooks.orders`. The engine fails the story on any other order."""
-        writing = {
-            "take-volume": self._take_volume,
-            "end-move": self._end_move,
-            "take-copy": self._take_copy,
-            "use-copy": self._use_copy,
-            "set-aside": self._set_aside,
+        writing: dict[type, Callable[[_Process, Any], Awaitable[object]]] = {
+            transfer.ReceiveVolume: self._take_volume,
+            transfer.CleanUpMove: self._end_move,
+            transfer.ReceiveSnapshot: self._take_copy,
+            transfer.ActivateReplicas: self._use_copy,
+            transfer.QuarantineVolume: self._set_aside,
         }
-        offers = {do: partial(self._offer, do) for do in ("give-volume", "give-copy")}
-        return offers | {do: partial(self._take_turn, work) for do, work in writing.items()}
+        locked = {kind: partial(self._take_turn, work) for kind, work in writing.items()}
+        return {transfer.SendVolume: self._offer, transfer.SendSnapshot: self._offer, **locked}
 
     def _find_process(self, host: str) -> _Process | None:
         ports = self._world.nodes[host].ports
@@ -113,40 +110,40 @@ class SimTransfer:
             self._processes[host] = _Process(self._disks[host], ports.life)
         return self._processes[host]
 
-    async def _offer(self, do: str, machine: SimMachine, **order: Any) -> Result:
+    async def _offer(self, machine: SimMachine, order: transfer.SendVolume | transfer.SendSnapshot) -> transfer.Done:
         if (process := self._find_process(machine.name)) is not None:
-            process.offers.update({(do, name): order for name in _list_volumes(order)})
+            process.offers.update({(type(order), name): order for name in list_volumes(order)})
         await trio.lowlevel.checkpoint()
-        return {}
+        return transfer.Done()
 
     async def _take_turn(
-        self, work: Callable[[_Process, Order], Awaitable[Result]], machine: SimMachine, **order: Any
-    ) -> Result:
+        self, work: Callable[[_Process, Any], Awaitable[object]], machine: SimMachine, order: transfer.VolumeRequest
+    ) -> object:
         """Carry out an order that writes, once the earlier ones for its volumes have ended."""
         if (process := self._find_process(machine.name)) is None:
             await trio.sleep_forever()
-        async with AsyncExitStack() as stack:
-            for name in _list_volumes(order):
-                await stack.enter_async_context(process.turns[name])
-            return await carried_out(partial(work, process), order)
+        async with process.locks.hold(order):
+            return await catch_volume_errors(partial(work, process), order)
 
     async def _run(self, process: _Process, procedure: Callable[[VolumeDisk], T]) -> T:
         await trio.sleep(self._entropy.uniform(*STEP_S))
         return await self._execute(process.disk, process.life, procedure)
 
-    async def _connect(self, target: _Process, order: Order, do: str) -> tuple[_Process, Order]:
+    async def _connect(
+        self, target: _Process, order: transfer.ReceiveVolume | transfer.ReceiveSnapshot, kind: type[Offer]
+    ) -> tuple[_Process, Offer]:
         """Return the source of an order, and the order with which it offers the data. Raises `CopyBroken`."""
-        here, there, network = target.disk.host, order["source"].rpartition(":")[0], self._world.network
+        here, there, network = target.disk.host, order.source.rpartition(":")[0], self._world.network
         if network.is_blocked(here, there) or network.is_blocked(there, here):
             await trio.sleep(CONNECT_S)
             raise CopyBroken(f"the connection to {there} broke off")
         source = None if there in network.refusing else self._find_process(there)
         if source is None:
             raise CopyBroken(f"{there} refuses the connection")
-        offer = source.offers.get((do, _list_volumes(order)[0]))
-        if offer is None or offer["ticket"] != order["ticket"]:
-            self._refused_at.setdefault(order["ticket"], trio.current_time())
-            raise NotOrdered(f"{there} {UNKNOWN_TICKET}")
+        offer = source.offers.get((kind, list_volumes(order)[0]))
+        if not isinstance(offer, kind) or offer.token != order.token:
+            self._refused_at.setdefault(order.token, trio.current_time())
+            raise UnknownTransferToken(f"{there} {UNKNOWN_TICKET}")
         return source, offer
 
     async def _send(self, source: _Process, target: _Process) -> None:
@@ -157,13 +154,13 @@ class SimTransfer:
             raise CopyBroken(f"the connection to {there} broke off")
 
     # --- moves -----------------------------------------------------------------------------------------------------
-    async def _take_volume(self, target: _Process, order: Order) -> Result:
-        name, is_last = order["volume"], order["step"] == MoveStep.LAST.value
-        source, offer = await self._connect(target, order, "give-volume")
+    async def _take_volume(self, target: _Process, order: transfer.ReceiveVolume) -> transfer.Done:
+        name, is_last = order.volume, order.is_final
+        source, offer = await self._connect(target, order, transfer.SendVolume)
         read = await self._run(source, partial(_begin_pass, offer, is_last=is_last))
         content = evolve(read)
-        generation = decode_generation(order["generation"]) if order["generation"] == offer["generation"] else None
-        move = name, generation, order["successor"], order["ticket"]
+        generation = order.generation if order.generation == offer.generation else None
+        move = name, generation, order.successor, order.token
         await self._run(target, partial(_prepare_target, name))
         await self._run(target, lambda disk: procedures.check_move_target(disk, *move))
         await self._send(source, target)
@@ -176,23 +173,23 @@ class SimTransfer:
             date = format_day(target.disk.machine.clock.now())
             await self._run(target, lambda disk: procedures.put_move_in_place(disk, *move, date))
             self._world.checkers.probe("volume moved")
-        return {}
+        return transfer.Done()
 
-    async def _end_move(self, target: _Process, order: Order) -> Result:
-        await self._run(target, lambda disk: procedures.tidy_move(disk, order["volume"]))
-        return {}
+    async def _end_move(self, target: _Process, order: transfer.CleanUpMove) -> transfer.Done:
+        await self._run(target, lambda disk: procedures.tidy_move(disk, order.volume))
+        return transfer.Done()
 
     # --- replicas --------------------------------------------------------------------------------------------------
-    async def _take_copy(self, target: _Process, order: Order) -> Result:
-        names, ticket = _list_volumes(order), order["ticket"]
+    async def _take_copy(self, target: _Process, order: transfer.ReceiveSnapshot) -> transfer.ReplicaReceived:
+        names, ticket = list_volumes(order), order.token
         if ticket not in target.finished or not all(ticket in target.disk.replicas(name) for name in names):
             target.finished[ticket] = await self._replicate(target, order)
-        return {"age_s": trio.current_time() - target.finished[ticket], "paused_s": 0.0}
+        return transfer.ReplicaReceived(trio.current_time() - target.finished[ticket], paused_s=0.0)
 
-    async def _replicate(self, target: _Process, order: Order) -> float:
+    async def _replicate(self, target: _Process, order: transfer.ReceiveSnapshot) -> float:
         """Carry out one round, and return the time of its snapshot."""
-        source, offer = await self._connect(target, order, "give-copy")
-        ordered, verified = _map_generations(order), _map_generations(offer)
+        source, offer = await self._connect(target, order, transfer.SendSnapshot)
+        ordered, verified = order.generations, offer.generations
         for name in await self._run(source, partial(_read_snapshot, offer)):
             await self._run(target, partial(_prepare_target, name))
         await self._send(source, target)
@@ -208,9 +205,9 @@ class SimTransfer:
             finish = partial(
                 procedures.finish_replica,
                 volume=name,
-                snapshot=order["ticket"],
-                generation=decode_generation(ordered.get(name)) if ordered.get(name) == verified.get(name) else None,
-                base=order["base"],
+                snapshot=order.token,
+                generation=ordered.get(name) if ordered.get(name) == verified.get(name) else None,
+                base=order.base,
                 date=format_day(now),
                 snapshot_at=now,
                 keeps_generations=bool(ordered),
@@ -219,9 +216,9 @@ class SimTransfer:
         self._world.checkers.probe("volume replicated")
         return taken_at
 
-    async def _pause(self, source: _Process, target: _Process, order: Order) -> None:
+    async def _pause(self, source: _Process, target: _Process, order: transfer.ReceiveSnapshot) -> None:
         """Pause the containers of a round. Raises `CopyBroken`, or `PauseTooLong` if the round is given up."""
-        names, ticket = _list_volumes(order), order["ticket"]
+        names, ticket = list_volumes(order), order.token
         if trio.current_time() < target.given_up.get(ticket, -inf) + RETRY_S_MIN:
             self._world.checkers.fail(f"a round of volume {names[0]} that was given up pauses its service again")
         containers = sorted({user.container for name in names for user in source.disk.users(name)})
@@ -231,29 +228,21 @@ class SimTransfer:
             target.given_up[ticket] = trio.current_time()
             raise PauseTooLong("the pause would take too long")
 
-    async def _use_copy(self, target: _Process, order: Order) -> Result:
-        arguments = order["volumes"], order["moment"], order["date"], order["successors"]
+    async def _use_copy(self, target: _Process, order: transfer.ActivateReplicas) -> transfer.Done:
+        arguments = order.volumes, order.snapshot, order.date, order.successors
         await trio.sleep(self._entropy.uniform(*PASS_S))  # a replica that shares files is copied first
         await self._run(target, lambda disk: procedures.use_replicas(disk, *arguments))
-        return {}
+        return transfer.Done()
 
-    async def _set_aside(self, target: _Process, order: Order) -> Result:
-        arguments = order["volume"], order["name"], order["token"]
-        return {"name": await self._run(target, lambda disk: procedures.set_aside(disk, *arguments))}
-
-
-def _list_volumes(order: Order) -> list[str]:
-    return sorted(order.get("volumes") or [order["volume"]])
+    async def _set_aside(self, target: _Process, order: transfer.QuarantineVolume) -> transfer.VolumeQuarantined:
+        arguments = order.volume, order.name, order.generation_token
+        return transfer.VolumeQuarantined(await self._run(target, lambda disk: procedures.set_aside(disk, *arguments)))
 
 
-def _map_generations(order: Order) -> dict[str, Any]:
-    return dict(zip(order["volumes"], order["generations"], strict=False))
-
-
-def _begin_pass(offer: Order, disk: VolumeDisk, *, is_last: bool) -> Tree:
+def _begin_pass(offer: transfer.SendVolume, disk: VolumeDisk, *, is_last: bool) -> Tree:
     """Return the directory that the source of a move sends, after the source's checks."""
-    name, services = offer["volume"], offer["services"]
-    procedures.check_source(disk, name, decode_generation(offer["generation"]), offer["successor"])
+    name, services = offer.volume, offer.services
+    procedures.check_source(disk, name, offer.generation, offer.successor)
     if is_last:
         procedures.begin_last_pass(disk, name)
     elif services is not None and (
@@ -263,11 +252,11 @@ def _begin_pass(offer: Order, disk: VolumeDisk, *, is_last: bool) -> Tree:
     return disk.mount(name)
 
 
-def _read_snapshot(offer: Order, disk: VolumeDisk) -> dict[str, Tree]:
+def _read_snapshot(offer: transfer.SendSnapshot, disk: VolumeDisk) -> dict[str, Tree]:
     """Return the content of all volumes of a round at this instant, after the source's checks."""
-    for name in _list_volumes(offer):
-        procedures.check_source(disk, name, decode_generation(_map_generations(offer).get(name)))
-    return {name: evolve(disk.mount(name)) for name in _list_volumes(offer)}
+    for name in list_volumes(offer):
+        procedures.check_source(disk, name, offer.generations.get(name))
+    return {name: evolve(disk.mount(name)) for name in list_volumes(offer)}
 
 
 def _prepare_target(name: str, disk: VolumeDisk) -> None:

@@ -1,8 +1,8 @@
-"""The daemon's side of the process that moves images: starts it, sends orders, and hands back what it says.
+"""The daemon's side of the transfer process: starts it, sends it requests, and returns their results.
 
-The process takes 40 MB, so it sleeps after a minute without work: it ends, and starts again with the next order or when another
-node connects. For that the daemon owns the port, and lends it to the process. A sleeping process is not woken to tell what the
-engine has, as long as the engine still has all of it.
+The process needs about 40 MB, so it exits after a minute without work; this is called sleeping. The next request or incoming
+connection starts it again. To notice connections, the daemon owns the listening sockets and passes them to each new process, as
+in socket activation. A request for the image inventory is answered from a cache while the engine still has all listed images.
 """
 
 from __future__ import annotations
@@ -12,260 +12,264 @@ import logging
 import os
 import socket
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
+from contextlib import aclosing
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TypeVar, assert_never, cast
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from swarm.ca.credentials import Credentials
+from swarm.http.docker_client import EngineError
 from swarm.model.image import kept_name
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
 from swarm.ports.system.processes import Spawn
 from swarm.runtime.scope import to_the_end
-from swarm.transfer.engine import EngineError, LocalEngine
-from swarm.transfer.images.catalog import KEPT_PATTERN
+from swarm.transfer.channel import (
+    CHANNEL_FD,
+    CancelFrame,
+    ConfigFrame,
+    DaemonChannel,
+    DaemonFrame,
+    FailureFrame,
+    IdleFrame,
+    ProgressFrame,
+    RequestFrame,
+    ResultFrame,
+    decode_result,
+    open_daemon_channel,
+)
+from swarm.transfer.engine import LocalEngine
+from swarm.transfer.images.catalog import IMMUTABLE_NAME_PATTERN
+from swarm.transfer.messages import (
+    AnyTransferRequest,
+    Failure,
+    FailureKind,
+    GetImageInventory,
+    ImageInventory,
+    TransferRequest,
+)
+from swarm.transfer.service import OnProgress, ignore_progress
+from swarm.transfer.state_files import CATALOG_FILE, PAUSED_FILE, REMOVED_NODES_FILE, is_disk_full
 
 log = logging.getLogger(__name__)
 
-PORT = 4243
-"""TCP. Another one if a program has it, as with several nodes on one machine."""
-RECORD = "images.json"
-"""The file that lists the images, in the folder."""
-REMOVED = "removed.json"
-"""The file that lists the removed nodes, in the folder. It applies from the daemon's start until a leader sends a new list."""
-FREE_S = 3.0
-"""For the process of the daemon before to let the port go."""
-FREE_POLL_S = 0.1
-WAKE_S = 30.0
-"""For the process to start on a busy machine."""
-PAUSED = "paused.json"
-"""The same for containers that it has paused. It has to end that if it was killed meanwhile."""
-PROGRAM = "swarm.transfer.process"
-DESCRIPTOR = 3
-"""The process's end of the socket between the two."""
-FULL = 0.85
-"""With this share of the disk in use, layers on their way and images that nothing needs are deleted at once."""
-LINE_BYTES = 1 << 16
-END_WITH_CALLER = ("take-volume", "take-copy")
-"""Orders that must not go on when nobody waits for them: they would write to a volume that has another use by then."""
-ENDED = {"error": "the process that moves images has ended; its log has the reason", "kind": "later"}
+R = TypeVar("R")
+
+PROCESS_MODULE = "swarm.transfer.process"
+DEFAULT_PORT = 4243
+"""The TCP port for other nodes. A free port is used instead if it is taken, as with several nodes on one machine."""
+PORT_WAIT_S = 3.0
+"""How long to wait for the previous daemon's transfer process to release the port."""
+PORT_POLL_S = 0.1
+WAKE_TIMEOUT_S = 30.0
+"""How long the process may take to start on a busy machine."""
+PROCESS_EXITED = Failure(FailureKind.TEMPORARY, "the transfer process exited; see the daemon's log for the reason")
 
 
 @define(eq=False)
-class _Order:
-    """An order whose result has not come."""
+class _PendingRequest:
+    """A request that has not been answered yet."""
 
-    say: Callable[[str], object]
-    result: dict[str, Any] = ENDED
+    on_progress: OnProgress
+    outcome: ResultFrame | Failure = PROCESS_EXITED
     done: trio.Event = field(factory=trio.Event)
 
 
 class TransferProcess:
-    """Runs the process while `run` does. Orders may come from any task."""
+    """Implements `TransferService` with a child process, which lives only while `run` does. Any task may send requests."""
 
-    def __init__(self, engine_socket: str, folder: Path, port: int = PORT) -> None:
+    def __init__(self, engine_socket: str, directory: Path, port: int = DEFAULT_PORT) -> None:
         self._engine_socket = engine_socket
-        self._folder = folder
+        self._directory = directory
         self._port = port
         self._engine = LocalEngine(engine_socket)
-        self._link: trio.SocketStream | None = None
-        self._sending = trio.Lock()
-        self._number = 0
-        self._waiting: dict[int, _Order] = {}
-        """By number."""
-        self._credentials: dict[str, str] = {}
-        self._removed: list[str] | None = None
+        self._channel: DaemonChannel | None = None
+        self._last_id = 0
+        self._pending: dict[int, _PendingRequest] = {}
+        self._config: ConfigFrame | None = None
+        self._removed_nodes: tuple[str, ...] | None = None
         """The IDs of the nodes to refuse. None until they are read from the disk or sent by the leader."""
-        self._needed: trio.Event | None = None
-        """Set to wake the process. None from then on when it takes orders, and before its first start."""
+        self._wake_requested: trio.Event | None = None
+        """Exists from when the process goes to sleep until its successor accepts requests. Setting it starts the successor."""
         self._awake = trio.Event()
-        self._held: dict[str, Any] = {}
-        """What it said last of the engine's images."""
+        self._inventory: ImageInventory | None = None
+        """The result of the latest `GetImageInventory`; None if that failed."""
 
     @property
     def is_asleep(self) -> bool:
-        """Whether the process has ended for lack of work, and starts when it is needed."""
-        return self._needed is not None
+        """Whether the process has exited for lack of work, and will be started on demand."""
+        return self._wake_requested is not None
 
-    def has_images(self) -> bool:
-        """See `ImageMover`."""
-        return any(disk.is_file(f"{self._folder}/{name}") for name in (RECORD, PAUSED))
+    def has_saved_state(self) -> bool:
+        """Return whether an earlier run left images to serve or containers to unpause."""
+        return any(disk.is_file(f"{self._directory}/{name}") for name in (CATALOG_FILE, PAUSED_FILE))
 
     async def run(self, credentials: Credentials, cluster_id: str, started: trio.Event) -> None:
-        """Start the process and read its answers. Returns when it has ended, but not to sleep, and ends it when cancelled."""
-        await self.use(credentials, cluster_id)
-        listeners = await listen(self._port)
+        """Run the process, restarting it after each sleep. Return if it dies. Cancellation ends the process."""
+        await self.set_credentials(credentials, cluster_id)
+        listeners = await open_listeners(self._port)
         try:
-            while await self._run(started, listeners):
-                log.debug("the process that moves images sleeps")
-                await self._sleep(listeners)
+            while await self._run_process(started, listeners):
+                log.debug("the transfer process is idle and has exited")
+                await self._wait_for_demand(listeners)
         finally:
-            self._needed = None
+            self._wake_requested = None
             for listener in listeners:
                 listener.socket.close()
 
-    async def _run(self, started: trio.Event, listeners: Sequence[trio.SocketListener]) -> bool:
-        """Run the process once. Returns whether it has ended to sleep."""
+    async def _run_process(self, started: trio.Event, listeners: Sequence[trio.SocketListener]) -> bool:
+        """Run the process once. Return True if it went to sleep, and False if it died."""
         ours, theirs = socket.socketpair()
         with theirs:
-            command = (sys.executable, "-m", PROGRAM, self._engine_socket, str(self._folder))
-            pid = processes.spawn(Spawn(command, os.environ, {2: 2, DESCRIPTOR: theirs.fileno()}))
+            command = (sys.executable, "-m", PROCESS_MODULE, self._engine_socket, str(self._directory))
+            pid = processes.spawn(Spawn(command, os.environ, {2: 2, CHANNEL_FD: theirs.fileno()}))
         socket.send_fds(ours, [b"\n"], [listener.socket.fileno() for listener in listeners])
-        async with trio.SocketStream(trio.socket.from_stdlib_socket(ours)) as link:
-            begun = processes.stat(pid)
-            if begun is not None:
-                await processes.ended(begun.id)  # it forks, and the child goes on
+        async with trio.SocketStream(trio.socket.from_stdlib_socket(ours)) as stream:
+            # The spawned process forks and exits at once, and its child does the work.
+            parent = processes.stat(pid)
+            if parent is not None:
+                await processes.ended(parent.id)
             processes.reap(pid)
-            self._link = link
+            channel = self._channel = open_daemon_channel(stream)
             try:
-                await self._send_credentials()
+                await self._send_config()
                 started.set()
-                self._needed = None
+                self._wake_requested = None
                 self._awake.set()
-                return await self._read(link)
+                return await self._receive_frames(channel)
             finally:
-                self._link, self._awake = None, trio.Event()
-                for order in self._waiting.values():
-                    order.done.set()
-                self._waiting.clear()
+                self._channel, self._awake = None, trio.Event()
+                for pending in self._pending.values():
+                    pending.done.set()
+                self._pending.clear()
 
-    async def _sleep(self, listeners: Sequence[trio.SocketListener]) -> None:
-        """Return when an order waits, or another node at the port."""
-        needed = self._needed
-        assert needed is not None, "it has just ended to sleep"
+    async def _wait_for_demand(self, listeners: Sequence[trio.SocketListener]) -> None:
+        """Wait for a request, or for a connection from another node. The connection stays in the listen queue."""
+        wake_requested = self._wake_requested
+        assert wake_requested is not None, "the process has just gone to sleep"
 
         async def watch(listener: trio.SocketListener) -> None:
             await trio.lowlevel.wait_readable(listener.socket)
-            needed.set()
+            wake_requested.set()
 
         async with trio.open_nursery() as nursery:
             for listener in listeners:
                 nursery.start_soon(watch, listener)
-            await needed.wait()
+            await wake_requested.wait()
             nursery.cancel_scope.cancel()
 
-    async def _read(self, link: trio.SocketStream) -> bool:
-        """Hand on what it says. Returns whether it may sleep: it has no work, and no order is on its way."""
-        rest = b""
-        with suppress(trio.BrokenResourceError):
-            while data := await link.receive_some(LINE_BYTES):
-                *lines, rest = (rest + data).split(b"\n")
-                for line in lines:
-                    answer = json.loads(line)
-                    if "text" in answer:
-                        self._waiting[answer["id"]].say(answer["text"])
-                    elif "result" in answer:
-                        order = self._waiting.pop(answer["id"])
-                        order.result = answer["result"]
-                        order.done.set()
-                    elif "idle" in answer and not self._waiting:
-                        self._needed = trio.Event()
-                        return True
+    async def _receive_frames(self, channel: DaemonChannel) -> bool:
+        """Deliver progress and results to their callers. Return True once the process may sleep, and False if it dies."""
+        async with aclosing(channel.receive_frames()) as frames:
+            async for frame in frames:
+                match frame:
+                    case ProgressFrame():
+                        self._pending[frame.id].on_progress(frame.text)
+                    case ResultFrame() | FailureFrame():
+                        pending = self._pending.pop(frame.id)
+                        pending.outcome = frame.failure if isinstance(frame, FailureFrame) else frame
+                        pending.done.set()
+                    case IdleFrame():
+                        # A request may have crossed this frame. Only the daemon can tell, so it makes the decision.
+                        if not self._pending:
+                            self._wake_requested = trio.Event()
+                            return True
+                    case _:
+                        assert_never(frame)
         return False
 
-    async def use(self, credentials: Credentials, cluster_id: str) -> None:
-        """Have it prove this node with another certificate from now on."""
-        names = {"certificate": credentials.certificate_pem, "key": credentials.key_pem, "roots": credentials.root_pem}
-        order = {name: pem.decode() for name, pem in names.items()}
-        self._credentials = {"do": "credentials", "cluster": cluster_id, **order}
-        await self._send_credentials()
+    async def set_credentials(self, credentials: Credentials, cluster_id: str) -> None:
+        """Authenticate to other nodes with these credentials from now on."""
+        self._config = ConfigFrame(cluster_id, credentials.certificate_pem, credentials.key_pem, credentials.root_pem)
+        await self._send_config()
 
     async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
-        """See `ImageMover`. A sleeping process is not woken: it gets the list before it accepts a connection."""
-        if [*node_ids] == self._removed:
+        """Save and apply the list of nodes to refuse. A sleeping process gets it before it accepts its next connection."""
+        if tuple(node_ids) == self._removed_nodes:
             return
-        self._removed = [*node_ids]
+        self._removed_nodes = tuple(node_ids)
         try:
-            disk.make_directory(str(self._folder))
-            disk.replace_bytes(str(self._folder / REMOVED), json.dumps(self._removed).encode())
+            disk.make_directory(str(self._directory))
+            disk.replace_bytes(str(self._directory / REMOVED_NODES_FILE), json.dumps(self._removed_nodes).encode())
         except OSError as error:
-            log.warning("the list of removed nodes cannot be saved: %s", error)
-        await self._send_credentials()
+            log.warning("cannot save the list of removed nodes: %s", error)
+        await self._send_config()
 
-    async def _send_credentials(self) -> None:
-        if self._removed is None:
-            self._removed = _read_removed_nodes(self._folder / REMOVED)
-        await self._send({**self._credentials, "removed": self._removed})
+    async def _send_config(self) -> None:
+        if self._removed_nodes is None:
+            self._removed_nodes = _read_removed_nodes(self._directory / REMOVED_NODES_FILE)
+        if self._config is not None:
+            await self._send(evolve(self._config, removed_nodes=self._removed_nodes))
 
-    async def ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:
-        """The result of an order. `say` takes the progress in words."""
+    async def ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:
+        """Send a request, waking the process if necessary. Return the result, or a `Failure`."""
+        wants_inventory = isinstance(request, GetImageInventory)
         if self.is_asleep:
-            if do == "held" and await self._is_unchanged():
-                return self._held
+            inventory = self._inventory
+            if wants_inventory and inventory is not None and await self._is_current(inventory):
+                return cast("R", inventory)
             await self._wake()
-        self._number += 1
-        number = self._number
-        sent = self._waiting[number] = _Order(say)
+        outcome = await self._exchange(request, on_progress)
+        result = outcome if isinstance(outcome, Failure) else decode_result(request, outcome)
+        if wants_inventory:
+            self._inventory = result if isinstance(result, ImageInventory) else None
+        return result
+
+    async def _exchange(self, request: TransferRequest[R], on_progress: OnProgress) -> ResultFrame | Failure:
+        self._last_id += 1
+        id = self._last_id
+        pending = self._pending[id] = _PendingRequest(on_progress)
         try:
-            if not await self._send({"id": number, "do": do, **order}):
-                self._waiting.pop(number, None)
-                return ENDED
-            await sent.done.wait()
+            if not await self._send(RequestFrame(id, cast("AnyTransferRequest", request))):
+                self._pending.pop(id, None)
+                return PROCESS_EXITED
+            await pending.done.wait()
         finally:
-            if number in self._waiting:
-                sent.say = lambda text: None  # its answer may still come
-                if do in END_WITH_CALLER:
-                    await to_the_end(partial(self._send, {"do": "give-up", "order": number}))
-        if do == "held":
-            self._held = sent.result
-        return sent.result
+            if id in self._pending:
+                # The caller was cancelled. The entry stays, because the process will still answer and must not sleep before.
+                pending.on_progress = ignore_progress
+                if request.is_cancelled_with_caller:
+                    await to_the_end(partial(self._send, CancelFrame(id)))
+        return pending.outcome
 
     async def _wake(self) -> None:
-        if self._needed is not None:
-            self._needed.set()
-            with trio.move_on_after(WAKE_S):
+        if self._wake_requested is not None:
+            self._wake_requested.set()
+            with trio.move_on_after(WAKE_TIMEOUT_S):
                 await self._awake.wait()
 
-    async def _is_unchanged(self) -> bool:
-        """Whether the engine has all that it had when the process fell asleep, and its disk is as full."""
-        if not self._held or "error" in self._held or is_full(self._held["folder"]) != self._held["is_full"]:
+    async def _is_current(self, inventory: ImageInventory) -> bool:
+        """Return whether the engine still has every listed image, and its disk has not crossed the threshold for full."""
+        if is_disk_full(inventory.engine_directory) != inventory.is_disk_full:
             return False
-        names = {kept_name(f"{image['name']}@{image['digest']}") for image in self._held["images"]}
+        names = {kept_name(f"{image.name}@{image.digest}") for image in inventory.images}
         try:
-            return not names or names <= (await self._engine.names(KEPT_PATTERN)).keys()
+            return not names or names <= (await self._engine.list_names(IMMUTABLE_NAME_PATTERN)).keys()
         except EngineError:
-            return True  # its images come back with it
+            return True  # an engine that is down has not lost its images
 
-    async def _send(self, order: dict[str, Any]) -> bool:
-        link = self._link
-        if link is None:
-            return False
-        async with self._sending:
-            try:
-                await link.send_all(json.dumps(order).encode() + b"\n")
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
-                return False
-        return True
+    async def _send(self, frame: DaemonFrame) -> bool:
+        return self._channel is not None and await self._channel.send(frame)
 
 
-def _read_removed_nodes(path: Path) -> list[str]:
+def _read_removed_nodes(path: Path) -> tuple[str, ...]:
     """Return the saved IDs of removed nodes. If the file is missing or damaged, the leader's next list replaces it."""
     try:
-        return [str(node_id) for node_id in json.loads(disk.read_bytes(str(path)))]
+        return tuple([str(node_id) for node_id in json.loads(disk.read_bytes(str(path)))])
     except (OSError, ValueError, TypeError):
-        return []
+        return ()
 
 
-async def listen(port: int) -> list[trio.SocketListener]:
-    """Listen at a port, or at any other if a program keeps it."""
-    with trio.move_on_after(FREE_S):
+async def open_listeners(port: int) -> list[trio.SocketListener]:
+    """Listen on `port`, or on any free port if it is still taken after `PORT_WAIT_S`."""
+    with trio.move_on_after(PORT_WAIT_S):
         while True:
             try:
                 return await trio.open_tcp_listeners(port)
             except OSError:
-                await trio.sleep(FREE_POLL_S)
+                await trio.sleep(PORT_POLL_S)
     return await trio.open_tcp_listeners(0, host="0.0.0.0")
-
-
-def is_full(folder: str) -> bool:
-    """Whether a folder's disk has little room left. False for one that this process may not see."""
-    try:
-        space = os.statvfs(folder)
-    except OSError:
-        return False
-    return space.f_bavail < (1 - FULL) * space.f_blocks

@@ -1,34 +1,44 @@
-"""What moves images between a machine's engine and other nodes. On real machines, a process of its own (`transfer`)."""
+"""The daemon's interface to the transfer process. `client.py` implements it on real machines, and the simulator has its own."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Protocol, TypeAlias, TypeVar
 
 import trio
 
 from swarm.ca.credentials import Credentials
+from swarm.transfer.messages import Failure, TransferRequest
+
+R = TypeVar("R")
+
+OnProgress: TypeAlias = Callable[[str], object]
+"""Receives the progress of a request as text for the user."""
 
 
-class ImageMover(Protocol):
-    """Takes orders from one node. Each returns a result; one with an `error` has a `kind` that says what helps."""
+def ignore_progress(text: str) -> None:
+    """Discard a progress message."""
 
-    def has_images(self) -> bool:
-        """Whether other nodes could get images here the last time."""
+
+class TransferService(Protocol):
+    """Transfers images and volume data between one node and the others."""
+
+    def has_saved_state(self) -> bool:
+        """Return whether an earlier run left images to serve or containers to unpause, so that `run` is needed at once."""
         ...
 
     async def run(self, credentials: Credentials, cluster_id: str, started: trio.Event) -> None:
-        """Move images until cancelled. `started` is set when orders can come. Returns when it has ended by itself."""
+        """Serve requests until cancelled, and set `started` once they are accepted. Return if the service dies."""
         ...
 
-    async def use(self, credentials: Credentials, cluster_id: str) -> None:
-        """Prove this node with another certificate from now on."""
+    async def set_credentials(self, credentials: Credentials, cluster_id: str) -> None:
+        """Authenticate to other nodes with these credentials from now on."""
         ...
 
     async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
         """Refuse exactly these nodes from now on, also after a restart, and close their open connections."""
         ...
 
-    async def ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:
-        """The result of an order. `say` takes the progress in words."""
+    async def ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:
+        """Send a request and return its result, or a `Failure`."""
         ...

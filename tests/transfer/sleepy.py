@@ -1,11 +1,13 @@
-"""In place of the process that moves images: answers each order at once, and may sleep after `nap`."""
+"""A stand-in for the transfer process. It answers each request with its process ID, and goes idle after `ShareImage("nap")`."""
 
-import json
 import os
 import socket
 import threading
 
-from swarm.transfer.client import DESCRIPTOR
+import trio
+
+from swarm.transfer.channel import CHANNEL_FD, IdleFrame, RequestFrame, ResultFrame, encode_result, open_process_channel
+from swarm.transfer.messages import GetImageInventory, ImageInventory, ImageSummary, ShareImage
 
 
 def greet(listener: socket.socket) -> None:
@@ -14,22 +16,22 @@ def greet(listener: socket.socket) -> None:
         listener.accept()[0].sendall(b"awake")
 
 
-def main() -> None:
-    link = socket.socket(fileno=DESCRIPTOR)
+async def main() -> None:
+    link = socket.socket(fileno=CHANNEL_FD)
     _, descriptors, _, _ = socket.recv_fds(link, 1, 8)
     for descriptor in descriptors:
         threading.Thread(target=greet, args=(socket.socket(fileno=descriptor),), daemon=True).start()
-    images = [{"name": "app:latest", "digest": "sha256:" + "a" * 64}]
-    for line in link.makefile("rb"):
-        order = json.loads(line)
-        if order["do"] != "credentials":
-            result = {"pid": os.getpid(), "images": images, "folder": "/nowhere", "is_full": False}
-            link.sendall(json.dumps({"id": order["id"], "result": result}).encode() + b"\n")
-        if order["do"] == "nap":
-            link.sendall(b'{"idle": true}\n')
+    channel = open_process_channel(trio.SocketStream(trio.socket.from_stdlib_socket(link)))
+    image = ImageSummary("sha256:" + "a" * 64, "app:latest", id=str(os.getpid()), size_bytes=1)
+    async for frame in channel.receive_frames():
+        if isinstance(frame, RequestFrame):
+            result = ImageInventory((image,), 0, "/nowhere", False) if frame.request == GetImageInventory() else image
+            await channel.send(ResultFrame(frame.id, encode_result(result)))
+            if frame.request == ShareImage("nap"):
+                await channel.send(IdleFrame())
 
 
 if __name__ == "__main__":
     if os.fork():
         os._exit(0)
-    main()
+    trio.run(main)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Mapping
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -12,13 +11,17 @@ import pytest
 import trio
 import trio.testing
 
+from swarm.transfer import messages as transfer
 from swarm.transfer import process
+from swarm.transfer.channel import open_daemon_channel, open_process_channel
 from swarm.transfer.client import TransferProcess
+from swarm.transfer.dispatch import RequestDispatcher
+from swarm.transfer.messages import Failure, FailureKind
 
-ORDERS = {
-    "take-volume": {"volume": "data"},
-    "take-copy": {"volumes": ["log", "data"]},
-    "use-copy": {"volumes": ["data"]},
+ORDERS: dict[str, Any] = {
+    "take-volume": transfer.ReceiveVolume("data", "t", "w1:1"),
+    "take-copy": transfer.ReceiveSnapshot(("log", "data"), "t", "w1:1"),
+    "use-copy": transfer.ActivateReplicas(("data",), "m", "2026-12-24"),
 }
 PATIENCE_S = 60
 
@@ -30,9 +33,9 @@ class Work:
         self.began, self.given_up, self.thread_ends = trio.Event(), trio.Event(), trio.Event()
         self.is_writing = False
 
-    async def __call__(self, order: Mapping[str, Any]) -> dict[str, Any]:
+    async def __call__(self, request: object) -> Failure:
         if self.began.is_set():
-            return {"beside": self.is_writing}
+            return Failure(FailureKind.TEMPORARY, "overlaps" if self.is_writing else "runs alone")
         self.is_writing = True
         self.began.set()
         try:
@@ -49,18 +52,18 @@ class Work:
 async def test_it_ends_and_the_next_one_waits_for_that(first: str, second: str, tmp_path: Path) -> None:
     """Else it goes on writing old blocks, and at its end deletes the files that the next one has brought."""
     work, daemon, nothing = Work(), TransferProcess("", tmp_path), cast("Any", None)
-    workers = cast("Any", SimpleNamespace(take=work, use=work, give=work, end=work, set_aside=work))
-    orders = process.Orders(nothing, nothing, 0, workers, workers, workers)
+    workers = cast("Any", SimpleNamespace(receive=work, activate_replicas=work))
+    orders = RequestDispatcher(nothing, nothing, 0, workers, workers, workers)
     ours, theirs = (trio.SocketStream(trio.socket.from_stdlib_socket(one)) for one in socket.socketpair())
-    daemon._link, found = ours, list[dict[str, Any]]()
+    daemon._channel, found = open_daemon_channel(ours), list[object]()
 
     async def ask(do: str) -> None:
-        found.append(await daemon.ask(do, **ORDERS[do]))
+        found.append(await daemon.ask(ORDERS[do]))
 
     with trio.fail_after(PATIENCE_S):
         async with ours, theirs, trio.open_nursery() as nursery:
-            nursery.start_soon(process._follow, theirs, nothing, orders, nursery, lambda: True)
-            nursery.start_soon(daemon._read, ours)
+            nursery.start_soon(process.serve_daemon, open_process_channel(theirs), nothing, orders, lambda: True)
+            nursery.start_soon(daemon._receive_frames, daemon._channel)
             async with trio.open_nursery() as asking:
                 asking.start_soon(ask, first)
                 await work.began.wait()
@@ -71,4 +74,4 @@ async def test_it_ends_and_the_next_one_waits_for_that(first: str, second: str, 
                 await trio.testing.wait_all_tasks_blocked()
                 work.thread_ends.set()
             nursery.cancel_scope.cancel()
-    assert found == [{"beside": False}]
+    assert found == [Failure(FailureKind.TEMPORARY, "runs alone")]

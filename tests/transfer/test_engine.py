@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.transfer import engine as module
-from swarm.transfer.engine import EngineError, LocalEngine, Login, NoEngine
+from swarm.transfer.engine import LocalEngine, LoopbackLogin
 
 BEGUN = b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n" + b'{"status": "Preparing"}\n'
 
@@ -34,12 +35,12 @@ async def ending_engine(folder: Path, answer: bytes, then_s: float = 0) -> Async
 
 
 async def _push(engine: LocalEngine) -> None:
-    async for _ in engine.push("127.0.0.1:5/app", "1", Login(5, "secret")):
+    async for _ in engine.push("127.0.0.1:5/app", "1", LoopbackLogin(5, "secret")):
         pass
 
 
 async def _inspect(engine: LocalEngine) -> None:
-    await engine.inspect("app:1")
+    await engine.inspect_image("app:1")
 
 
 async def _name(engine: LocalEngine) -> None:
@@ -52,7 +53,7 @@ async def test_an_engine_that_ends_is_one_that_does_not_answer(
 ) -> None:
     """It ends within its answer, or while it is asked."""
     async with ending_engine(tmp_path, answer) as engine:
-        with pytest.raises(NoEngine):
+        with pytest.raises(EngineUnavailable):
             await ask(engine)
 
 
@@ -61,7 +62,7 @@ async def test_a_push_of_which_nothing_is_heard_ends(
     tmp_path: Path, answer: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Other pushes wait for it."""
-    monkeypatch.setattr(module, "SILENCE_S", 0.1)
+    monkeypatch.setattr(module, "PROGRESS_TIMEOUT_S", 0.1)
     async with ending_engine(tmp_path, answer, 60) as engine:
-        with trio.fail_after(10), pytest.raises(EngineError, match="has said nothing for"):
+        with trio.fail_after(10), pytest.raises(EngineError, match="reported no progress for"):
             await _push(engine)

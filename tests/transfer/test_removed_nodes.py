@@ -11,16 +11,17 @@ import trio
 
 from swarm.ca.identity import PeerRole
 from swarm.ports.network.free_ports import free_port
+from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
-from swarm.transfer.volumes.migration import PREFIX as VOLUMES
-from swarm.transfer.volumes.replication import PREFIX as COPIES
+from swarm.transfer.volumes.migration import MIGRATION_PATH
+from swarm.transfer.volumes.replication import REPLICATION_PATH
 from swarm.wire.websocket.tls import client_context
 from tests.wire.certs import TestCluster
 
 pytestmark = pytest.mark.integration
 
 CLUSTER = TestCluster()
-PATHS = (f"/sha256:{'0' * 64}?image=x&me=y", f"{VOLUMES}data", f"{COPIES}data")
+PATHS = (f"/sha256:{'0' * 64}?image=x&me=y", f"{MIGRATION_PATH}data", f"{REPLICATION_PATH}data")
 
 
 @asynccontextmanager
@@ -74,7 +75,7 @@ async def test_removed_node_is_refused_on_new_and_open_connections(tmp_path: Pat
     async with serve(process), connect(port, "w2") as removed, connect(port, "w3") as present:
         assert await is_answered(removed) and await is_answered(present)
         await process.refuse_nodes(["w2"])
-        await process.ask("needed", digests=[])  # orders are handled in sequence, so the list has arrived
+        await process.ask(transfer.MarkImagesUsed(()))  # orders are handled in sequence, so the list has arrived
         assert not await is_answered(removed)
         assert await is_answered(present)
         assert await list_answers(port, "w2") == [False] * len(PATHS)
@@ -93,9 +94,9 @@ async def test_open_connection_ends_when_its_root_is_dropped(tmp_path: Path) -> 
     port = free_port()
     process = make_process(tmp_path, port)
     async with serve(process), connect(port, "w2") as stream:
-        await process.use(CLUSTER.credentials("w1", PeerRole.WORKER), CLUSTER.id)
-        await process.ask("needed", digests=[])
+        await process.set_credentials(CLUSTER.credentials("w1", PeerRole.WORKER), CLUSTER.id)
+        await process.ask(transfer.MarkImagesUsed(()))
         assert await is_answered(stream), "a renewal ends no connection"
-        await process.use(TestCluster().credentials("w1", PeerRole.WORKER), CLUSTER.id)
-        await process.ask("needed", digests=[])
+        await process.set_credentials(TestCluster().credentials("w1", PeerRole.WORKER), CLUSTER.id)
+        await process.ask(transfer.MarkImagesUsed(()))
         assert not await is_answered(stream)

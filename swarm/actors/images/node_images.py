@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import trio
 from attrs import evolve
@@ -25,7 +25,9 @@ from swarm.plan.images.logins import host_of
 from swarm.plan.images.needs import GRANT_S, reference_of
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
-from swarm.transfer.service import ImageMover
+from swarm.transfer import messages as transfer
+from swarm.transfer.messages import Failure, FailureKind, TransferRequest, UnusedImage
+from swarm.transfer.service import OnProgress, TransferService, ignore_progress
 from swarm.wire.addresses import join_address, split_address
 from swarm.wire.messages.images import (
     FindImage,
@@ -62,8 +64,8 @@ KNOWN_S = 30.0
 """For the managers to learn of a new image."""
 KNOWN_POLL_S = 0.1
 CODES = {
-    "missing": ErrorCode.NOT_FOUND,
-    "refused": ErrorCode.PRECONDITION,
+    FailureKind.IMAGE_NOT_FOUND: ErrorCode.NOT_FOUND,
+    FailureKind.ENGINE_REFUSED: ErrorCode.PRECONDITION,
 }
 """The codes of the process's errors. All others are temporary."""
 
@@ -72,7 +74,7 @@ class NodeImages:
     """One node's images. Implements `executors.abilities.ClusterImages`."""
 
     def __init__(
-        self, node: NodeContext, managers: Managers, mover: ImageMover, describe_again: Callable[[], object]
+        self, node: NodeContext, managers: Managers, mover: TransferService, describe_again: Callable[[], object]
     ) -> None:
         self._node = node
         self._managers = managers
@@ -93,7 +95,7 @@ class NodeImages:
     # --- the process -----------------------------------------------------------------------------------------------
     async def run(self) -> None:
         """Keep the process running, from the first image on."""
-        if self._process.has_images():
+        if self._process.has_saved_state():
             self._is_wanted.set()
         await self._is_wanted.wait()
         while True:
@@ -115,22 +117,19 @@ class NodeImages:
         while True:
             if self._node.credentials is not used:
                 used = self._node.credentials
-                await self._process.use(used, self._node.cluster_id)
+                await self._process.set_credentials(used, self._node.cluster_id)
             await self._refresh()
             await trio.sleep(REFRESH_S)
 
     async def _refresh(self) -> None:
-        found = await self._process.ask("held")
-        if "error" in found:
+        found = await self._process.ask(transfer.GetImageInventory())
+        if isinstance(found, Failure):
             return  # the engine does not answer now, and its images come back with it
-        self._unused = {one["digest"]: one["used_at"] for one in found["images"]}
-        self._is_full = found["is_full"]
-        held = {
-            one["digest"]: (HeldImage(one["digest"], one["name"], one["size_bytes"]), str(one["id"]))
-            for one in found["images"]
-        }
-        if (held, found["port"]) != (self._held, self._port):
-            self._held, self._port = held, found["port"]
+        self._unused = {one.digest: one.used_at for one in found.images}
+        self._is_full = found.is_disk_full
+        held = {one.digest: (HeldImage(one.digest, one.name, one.size_bytes), one.id) for one in found.images}
+        if (held, found.port) != (self._held, self._port):
+            self._held, self._port = held, found.port
             self._describe_again()
 
     # --- the leader's orders ---------------------------------------------------------------------------------------
@@ -156,7 +155,7 @@ class NodeImages:
         for image in order.bring:
             await self._bring_as_ordered(image)
         for digest in order.forget:
-            await self._ask("forget", digest=digest)
+            await self._ask(transfer.ReleaseImage(digest))
         if order.clean:
             await self._clean(unused_s=0.0)
         if order.ticket:
@@ -197,26 +196,26 @@ class NodeImages:
         except SwarmError as error:
             log.info("no image is deleted, since no leader answers: %s", error.text)
             return
-        await self._ask("needed", digests=answer.needed)
+        await self._ask(transfer.MarkImagesUsed(answer.needed))
         was_full = self._is_full
         for digest in answer.may_go:
             if trio.current_time() > until or (was_full and not self._is_full):
                 return
             log.info("image %s is deleted: nothing needs it", digest)
-            await self._ask("forget", digest=digest)
+            await self._ask(transfer.ReleaseImage(digest))
             await self._refresh()
 
     async def _prune_all(self, order: ImageOrder) -> None:
         """This node's part of `swarm image prune --all`: tell the leader which images nobody uses, whoever brought them, and
         delete them if it says so."""
         held = {id: digest for digest, (_, id) in self._held.items()}
-        found = (await self.move("unused")).get("images")
-        if found is None:
+        found = await self.ask_transfer(transfer.ListUnusedImages())
+        if isinstance(found, Failure):
             return  # the engine does not answer, and the leader says so
         try:
-            references = tuple([reference for image in found for reference in _references(image, held)])
+            references = tuple([reference for image in found.images for reference in _references(image, held)])
             needed = {*await self._ask_leader(FindNeededImages(references))}
-            free = [image for image in found if needed.isdisjoint(_references(image, held))]
+            free = [image for image in found.images if needed.isdisjoint(_references(image, held))]
             await self._ask_leader(ReportUnusedImages(order.ticket, tuple([_prunable(image, held) for image in free])))
             if not order.clean_all:
                 return
@@ -224,25 +223,25 @@ class NodeImages:
             for image in free:
                 # A service may need it by now.
                 if not await self._ask_leader(FindNeededImages(_references(image, held))):
-                    log.info("image %s is deleted: no container uses it", next(iter(image["names"]), image["id"]))
-                    await self.move("remove", image=image)
+                    log.info("image %s is deleted: no container uses it", next(iter(image.names), image.id))
+                    await self.ask_transfer(transfer.RemoveUnusedImage(image))
         except SwarmError as error:
             log.info("no more images are deleted, since no leader answers: %s", error.text)
 
     async def _ask_leader(self, request: Request[R]) -> R:
         return await self._managers.ask_leader("images", request, timeout_s=ASK_S)
 
-    async def move(self, do: str, **order: Any) -> dict[str, Any]:
-        """The result of an order about a volume. Others can connect to this node then."""
-        result = await self._ask(do, **order)
+    async def ask_transfer(self, request: TransferRequest[R]) -> R | Failure:
+        """Send a request to the transfer process, and make sure that the node advertises the process's port."""
+        result = await self._ask(request)
         if not self._port:
             await self._refresh()
         return result
 
-    async def _ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:
+    async def _ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:
         """The result of an order, for which the process is started if necessary."""
         await self._start()
-        return await self._process.ask(do, say, **order)
+        return await self._process.ask(request, on_progress)
 
     async def _start(self) -> None:
         self._is_wanted.set()
@@ -268,16 +267,16 @@ class NodeImages:
         if not self._port:
             await self._start()
             await self._refresh()
-        addresses = [each.address for each in found.holders]
+        addresses = tuple([each.address for each in found.holders])
         me = join_address(found.host, self._port)
         recorded = f"{found.offered_name}@{digest}" if found.offered_name else image
-        result = await self._ask("bring", image=recorded, holders=addresses, me=me, assigns_name=found.may_assign_name)
-        if "error" in result:
-            if result["kind"] == "unreachable" and not found.holders:
+        result = await self._ask(transfer.FetchImage(recorded, addresses, me, found.may_assign_name))
+        if isinstance(result, Failure):
+            if result.kind is FailureKind.UNREACHABLE and not found.holders:
                 return None  # it was deleted here, and the managers do not know that yet
             raise _failure(image, found, result)
         await self._refresh()
-        return BroughtImage(result["image"]["id"], name)
+        return BroughtImage(result.id, name)
 
     async def is_held(self, image: str) -> bool:
         digest = image.partition("@")[2]
@@ -308,58 +307,58 @@ class NodeImages:
     # --- for this machine's operators ------------------------------------------------------------------------------
     async def origin(self, image: str) -> ImageOrigin:
         """Where an image of the engine comes from. Raises `SwarmError`."""
-        found = _checked(await self._ask("origin", image=image))
-        return ImageOrigin(found["is_built"], tuple(found["digests"]), found["offered"])
+        result = await self._ask(transfer.GetImageProvenance(image))
+        found = _checked(result)
+        return ImageOrigin(found.is_built, found.registry_digests, found.shared_digest)
 
     async def resolve(self, image: str) -> str:
         """The digest of an image in its registry, for the cluster's login. Raises `SwarmError`."""
         login = await self.login(image)
         if login is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"the cluster has no login for {host_of(image)}")
-        found = await self._ask("resolve", image=image, username=login.username, password=login.password)
-        return str(_checked(found)["digest"])
+        found = await self._ask(transfer.ResolveDigest(image, login.username, login.password))
+        return _checked(found).digest
 
     async def offer(self, image: str, say: Callable[[str], object]) -> OfferProgress:
         """Let other nodes get an image of the engine. Returns once the managers know. Raises `SwarmError`."""
-        offered = _checked(await self._ask("offer", say, image=image))["image"]
+        result = await self._ask(transfer.ShareImage(image), say)
+        offered = _checked(result)
         await self._refresh()
         asked_until = trio.current_time() + KNOWN_S
         while trio.current_time() < asked_until:
-            found = await self._ask_leader(FindImage(offered["digest"]))
+            found = await self._ask_leader(FindImage(offered.digest))
             if found.is_yours:
-                return OfferProgress("", offered["digest"], offered["size_bytes"])
+                return OfferProgress("", offered.digest, offered.size_bytes)
             await trio.sleep(KNOWN_POLL_S)
         raise SwarmError(ErrorCode.UNAVAILABLE, f"the managers do not know of image {image} yet; try again")
 
 
-def _checked(result: dict[str, Any]) -> dict[str, Any]:
-    if "error" in result:
-        raise SwarmError(CODES.get(result["kind"], ErrorCode.UNAVAILABLE), result["error"])
+def _checked(result: R | Failure) -> R:
+    if isinstance(result, Failure):
+        raise SwarmError(CODES.get(result.kind, ErrorCode.UNAVAILABLE), result.text)
     return result
 
 
-def _failure(image: str, found: ImageHolders, result: dict[str, Any]) -> ExecutorError:
+def _failure(image: str, found: ImageHolders, result: Failure) -> ExecutorError:
     """The error for a task whose image did not come."""
     name = image_name(image)
-    if result["kind"] == "unreachable":
+    if result.kind is FailureKind.UNREACHABLE:
         ready, silent = ([each.name for each in found.holders if each.is_ready is wanted] for wanted in (True, False))
         _, port = split_address(found.holders[0].address)
-        return TemporaryError(why_unreachable(image, ready, silent, port, result.get("arrived", "")))
-    if result["kind"] == "room":
-        return TemporaryError(
-            f"no room for image {name}: {result['error']}; swarm image prune frees what is not needed"
-        )
-    if result["kind"] == "refused":
-        return ExecutorError(f"image {name} came from another node, and the engine refuses it: {result['error']}")
-    return TemporaryError(f"waiting for image {name}: {result['error']}")
+        return TemporaryError(why_unreachable(image, ready, silent, port))
+    if result.kind is FailureKind.NO_SPACE:
+        return TemporaryError(f"no room for image {name}: {result.text}; swarm image prune frees what is not needed")
+    if result.kind is FailureKind.ENGINE_REFUSED:
+        return ExecutorError(f"image {name} came from another node, and the engine refuses it: {result.text}")
+    return TemporaryError(f"waiting for image {name}: {result.text}")
 
 
-def _references(image: Mapping[str, Any], held: Mapping[str, str]) -> tuple[str, ...]:
+def _references(image: UnusedImage, held: Mapping[str, str]) -> tuple[str, ...]:
     """All that a service may call an unused image. `held` are the digests of those that nodes pass to each other, by id."""
-    own = [held[image["id"]]] if image["id"] in held else []
-    return (image["id"], *map(reference_of, image["names"]), *own)
+    own = [held[image.id]] if image.id in held else []
+    return (image.id, *map(reference_of, image.names), *own)
 
 
-def _prunable(image: Mapping[str, Any], held: Mapping[str, str]) -> Prunable:
-    name, id = next(iter(image["names"]), "<none>").partition("@")[0], str(image["id"])
-    return Prunable("", name, held.get(id, id), int(image["size_bytes"]))
+def _prunable(image: UnusedImage, held: Mapping[str, str]) -> Prunable:
+    name, id = next(iter(image.names), "<none>").partition("@")[0], image.id
+    return Prunable("", name, held.get(id, id), image.size_bytes)

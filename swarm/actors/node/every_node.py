@@ -31,11 +31,10 @@ from swarm.actors.node.facts import End, Facts
 from swarm.actors.node.gateway import Gateway
 from swarm.actors.node.machine import Machine
 from swarm.actors.node.node import NodeActor
-from swarm.actors.node.transfer_agent import ACTOR as CARRIER
-from swarm.actors.node.transfer_agent import find_carrier, find_directories
+from swarm.actors.node.transfer_agent import TRANSFER_AGENT, prepare_transfer_agent
 from swarm.actors.tunnel.messages import Underlay
 from swarm.actors.tunnel.tunnel import Tunnel
-from swarm.actors.volumes.node_directories import NodeDirectories
+from swarm.actors.volumes.node_directories import NodeDirectories, find_directories
 from swarm.actors.web.metrics import Metrics
 from swarm.actors.web.web import Web, node_routes
 from swarm.ca.certificates import issuer_key_hash
@@ -173,8 +172,10 @@ async def _agent(parts: NodeParts) -> Make:
     return lambda: Agent(config, record, files, parts.managers, parts.front.ref, node.clock, node.entropy)
 
 
-async def _carrier(parts: NodeParts) -> Make | None:
-    return find_carrier(parts.node, parts.managers, parts.executors.usable.values(), parts.describe, parts.directories)
+async def _prepare_transfer_agent(parts: NodeParts) -> Make | None:
+    return prepare_transfer_agent(
+        parts.node, parts.managers, parts.executors.usable.values(), parts.describe, parts.directories
+    )
 
 
 ACTORS = (
@@ -196,7 +197,7 @@ ACTORS = (
     NodeEntry(EXAMINER, plain(_examiner), on_wire=True),
     NodeEntry("drills", plain(lambda parts: Drills(parts.node, parts.front.manager_context)), on_wire=True),
     # It has the agent describe the machine's images.
-    NodeEntry(CARRIER, _carrier, on_wire=True),
+    NodeEntry(TRANSFER_AGENT, _prepare_transfer_agent, on_wire=True),
 )
 
 

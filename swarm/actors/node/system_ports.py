@@ -47,7 +47,7 @@ from swarm.ports.system.inside import why_not_found
 from swarm.ports.system.own_usage import Usage, usage_of
 from swarm.ports.system.standstill import family, stand_still
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.transfer.service import ImageMover
+from swarm.transfer.service import TransferService
 from swarm.wire.addresses import split_address
 from swarm.wire.local import PATH_BYTES_MAX, LocalListener, listen_local, open_socket
 from swarm.wire.websocket.net import open_net
@@ -176,7 +176,7 @@ class SystemPorts:
         except ExecutorUnavailable as error:
             raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
 
-    def image_mover(self, executor: SharesImages, state: StateDir) -> ImageMover:
+    def image_mover(self, executor: SharesImages, state: StateDir) -> TransferService:
         """A process of its own."""
         from swarm.transfer.client import TransferProcess  # only nodes with an engine have one
 

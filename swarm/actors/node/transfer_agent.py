@@ -1,4 +1,7 @@
-"""The actor `carrier`, on every node with an engine: transfers its images and volumes, and answers questions about them."""
+"""The transfer agent: the actor that handles image and volume transfers on every node with a Docker Engine.
+
+It only hosts `NodeImages` and `NodeVolumes`, which follow the leader and share one transfer process (`swarm.transfer`).
+"""
 
 from __future__ import annotations
 
@@ -20,44 +23,44 @@ from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, OfferProgress, ResolveImage
 from swarm.wire.messages.volume_moves import MeasureDirectories
 
-ACTOR = "carrier"
-"""Its name on the wire."""
+TRANSFER_AGENT = "carrier"
+"""The actor's name on the wire. It is released and must not change."""
 
 
-class Carrier(Actor):
-    """Runs `NodeImages` and `NodeVolumes`."""
+class TransferAgent(Actor):
+    """Runs `NodeImages` and `NodeVolumes`, and routes requests to them."""
 
     def __init__(self, images: NodeImages, volumes: NodeVolumes) -> None:
         self._images = images
         self._volumes = volumes
 
     async def started(self) -> None:
-        """Give what this node has."""
+        """Supervise the transfer process, and follow the leader's image and volume tasks."""
         self.job(self._images.run, name="images")
         self.job(self._images.follow, name="orders")
         self.job(self._volumes.follow, name="volumes")
 
     @on(GetImageOrigin)
-    def origin(self, request: GetImageOrigin, turn: Turn[ImageOrigin]) -> None:
-        """Say whether an image was built here."""
+    def get_image_origin(self, request: GetImageOrigin, turn: Turn[ImageOrigin]) -> None:
+        """Report whether an image was built on this node."""
         self.answer_in_job(turn, self._images.origin, request.image)
 
     @on(ResolveImage)
-    def resolve(self, request: ResolveImage, turn: Turn[str]) -> None:
-        """Ask a registry with the cluster's login."""
+    def resolve_image(self, request: ResolveImage, turn: Turn[str]) -> None:
+        """Look up an image's digest in its registry, using the cluster's login."""
         self.answer_in_job(turn, self._images.resolve, request.image)
 
     @on(MeasureDirectories)
-    def measure(self, request: MeasureDirectories, turn: Turn[tuple[Directory, ...]]) -> None:
-        """Answer with the directories of a volume, each with its size and last write."""
+    def measure_directories(self, request: MeasureDirectories, turn: Turn[tuple[Directory, ...]]) -> None:
+        """Report the directories of a volume, each with its size and the time of its last write."""
         self.answer_in_job(turn, self._volumes.measure, request)
 
     @on(OfferImage)
-    def offer(self, request: OfferImage, turn: StreamTurn[OfferProgress]) -> None:
-        """Let other nodes get an image. The push goes on if the caller leaves, for the next one."""
-        self.job(self._offer, request.image, turn.sink, name="offer")
+    def offer_image(self, request: OfferImage, turn: StreamTurn[OfferProgress]) -> None:
+        """Make an image available to other nodes. The push continues if the caller disconnects, so a retry finds it done."""
+        self.job(self._stream_offer, request.image, turn.sink, name="offer")
 
-    async def _offer(self, image: str, sink: Sink[OfferProgress]) -> None:
+    async def _stream_offer(self, image: str, sink: Sink[OfferProgress]) -> None:
         try:
             sink.offer(await self._images.offer(image, lambda text: sink.offer(OfferProgress(text))))
             sink.close()
@@ -65,27 +68,20 @@ class Carrier(Actor):
             sink.fail(error)
 
 
-def find_directories(node: NodeContext, managers: Managers, executors: Iterable[Executor]) -> NodeDirectories | None:
-    """Return the node's volume directories, which the carrier and the agent share; None if the node has no carrier."""
-    for executor in executors:
-        if isinstance(executor, SharesImages) and executor.engine_socket:
-            access = node.ports.volume_access(executor)
-            return None if access is None else NodeDirectories(access, managers, node.clock)
-    return None
-
-
-def find_carrier(
+def prepare_transfer_agent(
     node: NodeContext,
     managers: Managers,
     executors: Iterable[Executor],
-    describe: Callable[[], None],
+    on_images_changed: Callable[[], None],
     directories: NodeDirectories | None,
-) -> Callable[[], Carrier] | None:
-    """How the carrier is made, if this machine has an engine that can share its images. `describe` is called when the managers
-    should hear of others."""
+) -> Callable[[], TransferAgent] | None:
+    """Return a factory for the transfer agent, or None if no executor has an engine that can share images.
+
+    `on_images_changed` is called when the node's description must be sent to the managers again.
+    """
     for executor in executors:
         if isinstance(executor, SharesImages) and executor.engine_socket:
-            images = NodeImages(node, managers, node.ports.image_mover(executor, node.state), describe)
+            images = NodeImages(node, managers, node.ports.image_mover(executor, node.state), on_images_changed)
             executor.use_images(images)
-            return partial(Carrier, images, NodeVolumes(images, managers, directories))
+            return partial(TransferAgent, images, NodeVolumes(images, managers, directories))
     return None

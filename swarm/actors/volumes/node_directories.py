@@ -7,7 +7,7 @@ measurements only, because a stopped service may be waiting for them. The period
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import NoReturn, TypeVar
 
@@ -15,7 +15,9 @@ import trio
 
 from swarm.actors.agent.finder import Managers
 from swarm.actors.agent.tasks.start_gate import NotAdmitted
-from swarm.executors.base import Workload
+from swarm.actors.context import NodeContext
+from swarm.executors.abilities import SharesImages
+from swarm.executors.base import Executor, Workload
 from swarm.model.mounts import volume_names
 from swarm.model.volume_markers import Directory
 from swarm.plan.volumes.node_rules import check_start_without_leader, format_day
@@ -185,3 +187,12 @@ class NodeDirectories:
             return await self._access.run(procedure)
         except (VolumeError, OSError) as error:
             raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
+
+
+def find_directories(node: NodeContext, managers: Managers, executors: Iterable[Executor]) -> NodeDirectories | None:
+    """Return the node's volume directories, which the agent and the transfer agent share; None if the node has no engine."""
+    for executor in executors:
+        if isinstance(executor, SharesImages) and executor.engine_socket:
+            access = node.ports.volume_access(executor)
+            return None if access is None else NodeDirectories(access, managers, node.clock)
+    return None

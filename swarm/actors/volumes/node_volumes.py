@@ -7,17 +7,19 @@ Orders that move data go to the transfer process (`transfer/volumes`). Those tha
 from __future__ import annotations
 
 import logging
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias, TypeVar
 
 import trio
 
 from swarm.actors.agent.finder import Managers
 from swarm.actors.volumes.node_directories import ASK_S, LEADER_ACTOR, NodeDirectories
+from swarm.model.states import MoveStep
 from swarm.model.volume_markers import Directory
-from swarm.plan.volumes.node_rules import encode_generation
 from swarm.runtime.backoff import growing_pause_s
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
+from swarm.transfer import messages as transfer
+from swarm.transfer.messages import Failure, FailureKind, TransferRequest
 from swarm.wire.messages.volume_moves import (
     ArrivalTask,
     CopyTask,
@@ -39,14 +41,16 @@ from swarm.wire.messages.volume_moves import (
 
 log = logging.getLogger(__name__)
 
+R = TypeVar("R")
+
 WINDOW = 16
 RETRY_S = 1.0
 """First delay after a failure. It doubles each time."""
 RETRY_S_MAX = 30.0
 QUICK_RETRY_S = 0.1
-QUIET_S = {"used": 5.0, "early": 10.0}
+QUIET_S = {FailureKind.VOLUME_IN_USE: 5.0, FailureKind.UNKNOWN_TOKEN: 10.0}
 """By the kind of an error: for how long it is expected, and is retried quickly without a report. A container may still be
-stopping (`used`), or the source may not have its order yet (`early`)."""
+stopping, or the source may not have its order yet."""
 GIVEN_UP_S = 600.0
 """Delay after a replication round was given up. Only a leader of an earlier release leaves the order in place that long."""
 
@@ -57,8 +61,8 @@ MarkerTask: TypeAlias = SupersedeTask | PromoteTask | DeleteTask
 class Transfers(Protocol):
     """The way to the transfer process."""
 
-    async def move(self, do: str, **order: Any) -> dict[str, Any]:
-        """Return the result of an order. A failure has the keys `error` and `kind`."""
+    async def ask_transfer(self, request: TransferRequest[R]) -> R | Failure:
+        """Send a request to the transfer process, and return its result or a `Failure`."""
         ...
 
 
@@ -127,15 +131,15 @@ class NodeVolumes:
 
     async def _offer(self, task: VolumeTask | CopyTask) -> None:
         """Let the target fetch the data. The order is repeated, because the transfer process may have restarted."""
-        _, do, order = _build_order(task)
+        _, request = _build_order(task)
         while True:
-            await self._transfers.move(do, **order)
+            await self._transfers.ask_transfer(request)
             await trio.sleep(RETRY_S_MAX)
 
     async def _end(self, task: ArrivalTask) -> None:
         """Delete what a move has left. If that fails, the next move here does it."""
-        if error := (await self._transfers.move("end-move", volume=task.volume)).get("error"):
-            log.warning("cannot delete what the move of volume %s has left: %s", task.volume, error)
+        if isinstance(result := await self._transfers.ask_transfer(transfer.CleanUpMove(task.volume)), Failure):
+            log.warning("cannot delete what the move of volume %s has left: %s", task.volume, result.text)
 
     async def _apply(self, task: MarkerTask) -> None:
         """Repeat a marker order until it has succeeded and the leader knows it. A deletion is tried only once."""
@@ -158,12 +162,15 @@ class NodeVolumes:
 
     async def _transfer(self, task: TransferTask) -> None:
         """Repeat a transfer order until it has succeeded and the leader knows it."""
-        what, do, order = _build_order(task)
+        what, request = _build_order(task)
         failures, reported = 0, ""
         while True:
-            result = await self._attempt(do, order)
-            error, is_given_up = str(result.get("error", "")), result.get("kind") == "given-up"
-            snapshot_time = trio.current_time() - result.get("age_s", 0.0)
+            result = await self._attempt(request)
+            error, kind = _unpack_failure(result)
+            is_given_up = kind is FailureKind.PAUSE_TOO_LONG
+            snapshot_time = trio.current_time() - (
+                result.age_s if isinstance(result, transfer.ReplicaReceived) else 0.0
+            )
             if error != reported or not error:
                 log.log(logging.WARNING if error else logging.INFO, "%s: %s", what, error or "done")
             if not error or is_given_up:
@@ -179,13 +186,15 @@ class NodeVolumes:
             failures += 1
             await trio.sleep(growing_pause_s(RETRY_S, RETRY_S_MAX, failures))
 
-    async def _attempt(self, do: str, order: dict[str, Any]) -> dict[str, Any]:
+    async def _attempt(self, request: TransferRequest[R]) -> R | Failure:
         """Return the result of an order, after retrying errors that are expected to pass within seconds."""
-        first_seen: dict[str, float] = {}
+        first_seen: dict[FailureKind, float] = {}
         while True:
-            result = await self._transfers.move(do, **order)
-            kind, now = result.get("kind", ""), trio.current_time()
-            if kind not in QUIET_S or now >= first_seen.setdefault(kind, now) + QUIET_S[kind]:
+            result = await self._transfers.ask_transfer(request)
+            if not isinstance(result, Failure) or result.kind not in QUIET_S:
+                return result
+            now = trio.current_time()
+            if now >= first_seen.setdefault(result.kind, now) + QUIET_S[result.kind]:
                 return result
             await trio.sleep(QUICK_RETRY_S)
 
@@ -206,40 +215,47 @@ class NodeVolumes:
         return True
 
 
-def _build_order(task: TransferTask) -> tuple[str, str, dict[str, Any]]:
-    """Return a task's description for the log, and the name and values of its order to the transfer process."""
-    order: dict[str, Any]
+def _build_order(task: TransferTask) -> tuple[str, TransferRequest[Any]]:
+    """Return a task's description for the log, and its request to the transfer process."""
     match task:
-        case VolumeTask():
-            order = {"volume": task.volume, "ticket": task.ticket, "step": task.step.value}
-            order |= {"generation": encode_generation(task.generation), "successor": task.successor}
-            order |= {"source": task.source} if task.source else {"services": task.services}
-            return f"volume {task.volume}", "take-volume" if task.source else "give-volume", order
+        case VolumeTask(volume=volume, ticket=token, generation=generation, successor=successor):
+            what, is_final = f"volume {volume}", task.step is MoveStep.LAST
+            if task.source:
+                return what, transfer.ReceiveVolume(volume, token, task.source, is_final, generation, successor)
+            return what, transfer.SendVolume(volume, token, generation, successor, task.services)
         case CopyTask():
-            order = {"volumes": task.volumes, "ticket": task.ticket}
-            order |= {"generations": [encode_generation(one) for one in task.generations]}
-            order |= {"base": task.base, "source": task.source} if task.source else {"target": task.target}
-            return f"copy of {', '.join(task.volumes)}", "take-copy" if task.source else "give-copy", order
+            what = f"copy of {', '.join(task.volumes)}"
+            generations = dict(zip(task.volumes, task.generations, strict=False))
+            if task.source:
+                return what, transfer.ReceiveSnapshot(task.volumes, task.ticket, task.source, task.base, generations)
+            return what, transfer.SendSnapshot(task.volumes, task.ticket, task.target, generations)
         case UseCopyTask():
-            order = {"volumes": task.volumes, "moment": task.moment, "date": task.date, "successors": task.successors}
-            return f"failover of {', '.join(task.volumes)}", "use-copy", order
+            what = f"failover of {', '.join(task.volumes)}"
+            return what, transfer.ActivateReplicas(task.volumes, task.moment, task.date, task.successors)
         case SetAsideTask():
-            order = {"volume": task.volume, "name": task.name, "token": task.token}
-            return f"setting volume {task.volume} aside as {task.name}", "set-aside", order
+            what = f"setting volume {task.volume} aside as {task.name}"
+            return what, transfer.QuarantineVolume(task.volume, task.name, task.token)
 
 
-def _build_report(task: TransferTask, result: dict[str, Any], snapshot_time: float) -> Request[None]:
-    error, kind = str(result.get("error", "")), result.get("kind")
+def _unpack_failure(result: object) -> tuple[str, FailureKind | None]:
+    """Return the text and the kind of a failure, or an empty text and None for a successful result."""
+    return (result.text, result.kind) if isinstance(result, Failure) else ("", None)
+
+
+def _build_report(task: TransferTask, result: object, snapshot_time: float) -> Request[None]:
+    error, kind = _unpack_failure(result)
     match task:
         case VolumeTask():
             return ReportVolumeCopied(task.volume, task.ticket, task.step, error)
         case CopyTask():
             age_s = trio.current_time() - snapshot_time
-            return ReportCopyKept(task.ticket, age_s, result.get("paused_s", 0.0), error, kind == "given-up")
+            paused_s = result.paused_s if isinstance(result, transfer.ReplicaReceived) else 0.0
+            return ReportCopyKept(task.ticket, age_s, paused_s, error, kind is FailureKind.PAUSE_TOO_LONG)
         case UseCopyTask():
-            return ReportCopyUsed(task.moment, error, kind == "gone")
+            return ReportCopyUsed(task.moment, error, kind is FailureKind.REPLICA_GONE)
         case SetAsideTask():
-            return ReportSetAside(task.volume, result.get("name", ""), error)
+            name = result.name if isinstance(result, transfer.VolumeQuarantined) else ""
+            return ReportSetAside(task.volume, name, error)
 
 
 def _build_failure(task: MarkerTask, error: str) -> ReportOrderFailed:

@@ -41,13 +41,8 @@ class StoredMarker:
         return "" if self.marker.generation is None else self.marker.generation.token
 
 
-def encode_generation(generation: Generation | None) -> dict[str, Any] | None:
-    """Return a generation as JSON values."""
-    return None if generation is None else asdict(generation)
-
-
 def decode_generation(fields: Mapping[str, Any] | None) -> Generation | None:
-    """Reverse `encode_generation`."""
+    """Build a generation from the JSON values of a marker file."""
     if fields is None:
         return None
     ancestors, includes = (tuple(map(str, fields[name])) for name in ("ancestors", "includes"))

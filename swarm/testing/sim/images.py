@@ -9,7 +9,7 @@ copy. `EngineHooks` extends the engines, for example with volumes.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar, cast
 
 import trio
 from attrs import define, field
@@ -25,6 +25,11 @@ from swarm.testing.executor import SimulatedController, SimulatedTask
 from swarm.testing.sim.containers import KIND as KIND
 from swarm.testing.sim.containers import ContainerController, SimulatedContainers
 from swarm.testing.sim.machine import SimMachine, simulated_executors
+from swarm.transfer import messages as transfer
+from swarm.transfer.messages import Failure, FailureKind, ImageSummary, TransferRequest
+from swarm.transfer.service import OnProgress, ignore_progress
+
+R = TypeVar("R")
 
 PORT = 4243
 TRANSFER_S = (0.1, 3.0)
@@ -45,8 +50,8 @@ class World(Protocol):
 class EngineHooks:
     """Extensions to the engines of all machines in a world."""
 
-    orders: dict[str, Callable[..., Awaitable[dict[str, Any]]]] = field(factory=dict)
-    """Handlers for more orders to the transfer process, by name. Each is called as `handler(machine, **order)`."""
+    orders: dict[type, Callable[[SimMachine, Any], Awaitable[object]]] = field(factory=dict)
+    """Handlers for more requests to the transfer process, by class. Each is called as `handler(machine, request)`."""
     before_prepare: list[Callable[[SimMachine, Workload], Awaitable[None]]] = field(factory=list)
     """Called before each attempt to prepare a container. May raise `ExecutorError` or `TemporaryError`."""
     before_start: list[Callable[[SimMachine, Workload], Awaitable[None]]] = field(factory=list)
@@ -57,13 +62,11 @@ class EngineHooks:
 
 def build(machine: SimMachine, name: str, digest: str) -> None:
     """What `docker build` does. Every build has a digest of its own."""
-    machine.images[digest] = {
-        "digest": digest, "name": with_tag(name), "id": digest, "size_bytes": 1, "is_brought": False, "used_at": 0.0
-    }  # fmt: skip
+    machine.images[digest] = ImageSummary(digest, with_tag(name), id=digest, size_bytes=1)
 
 
 class SimMover:
-    """`transfer.service.ImageMover` for one run of a daemon."""
+    """`transfer.service.TransferService` for one run of a daemon."""
 
     def __init__(self, machine: SimMachine, world: World, hooks: EngineHooks | None = None) -> None:
         self._machine = machine
@@ -72,54 +75,61 @@ class SimMover:
         self.removed_nodes: tuple[str, ...] = ()
         """The nodes that this daemon was last told to refuse."""
 
-    def has_images(self) -> bool:
+    def has_saved_state(self) -> bool:
         return bool(self._machine.images)
 
     async def run(self, credentials: Credentials, cluster_id: str, started: trio.Event) -> None:
         started.set()
         await trio.sleep_forever()
 
-    async def use(self, credentials: Credentials, cluster_id: str) -> None:
+    async def set_credentials(self, credentials: Credentials, cluster_id: str) -> None:
         await trio.lowlevel.checkpoint()
 
     async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
         self.removed_nodes = tuple(node_ids)
         await trio.lowlevel.checkpoint()
 
-    async def ask(self, do: str, say: Callable[[str], object] = lambda text: None, **order: Any) -> dict[str, Any]:
+    async def ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:
         await trio.lowlevel.checkpoint()
-        images = self._machine.images
-        if do in self._hooks.orders:
-            return await self._hooks.orders[do](self._machine, **order)
-        if do == "held":
-            return {"images": [*images.values()], "port": PORT, "is_full": False}
-        if do == "offer":
-            found = [image for image in images.values() if image["name"] == with_tag(order["image"])]
-            return {"image": found[-1]} if found else {"error": "it is not here", "kind": "missing"}
-        if do == "bring":
-            return await self._bring(order["image"], order["holders"])
-        if do == "forget":
-            return {"gone": await self._forget(order["digest"])}
-        if do == "unused":
-            used = {_digest(workload.spec.task.runtime) for workload in self._machine.tasks.running()}
-            return {"images": [{**image, "names": [image["name"]]} for id, image in images.items() if id not in used]}
-        if do == "remove":
-            return {"gone": await self._forget(order["image"]["id"])}
-        if do == "needed":
-            return {}
-        # An empty result means success, so ignoring an order would let the daemon believe that it was carried out.
-        self._world.checkers.fail(f"the simulated engine of {self._machine.name} does not know the order {do!r}")
-        return {"error": f"unknown order {do}", "kind": "refused"}
+        hook = self._hooks.orders.get(type(request))
+        return cast("R | Failure", await (self._handle(request) if hook is None else hook(self._machine, request)))
 
-    async def _bring(self, image: str, holders: list[str]) -> dict[str, Any]:
+    async def _handle(self, request: object) -> object:
+        images = self._machine.images
+        match request:
+            case transfer.GetImageInventory():
+                return transfer.ImageInventory(tuple(images.values()), PORT, engine_directory="", is_disk_full=False)
+            case transfer.ShareImage():
+                found = [image for image in images.values() if image.name == with_tag(request.image)]
+                return found[-1] if found else Failure(FailureKind.IMAGE_NOT_FOUND, "it is not here")
+            case transfer.FetchImage():
+                return await self._bring(request.image, request.holders)
+            case transfer.ReleaseImage():
+                return transfer.ImageRemoval(await self._forget(request.digest))
+            case transfer.ListUnusedImages():
+                used = {_digest(workload.spec.task.runtime) for workload in self._machine.tasks.running()}
+                unused = [image for image in images.values() if image.id not in used]
+                return transfer.UnusedImages(
+                    tuple([transfer.UnusedImage(image.id, (image.name,), image.size_bytes) for image in unused])
+                )
+            case transfer.RemoveUnusedImage():
+                return transfer.ImageRemoval(await self._forget(request.image.id))
+            case transfer.MarkImagesUsed():
+                return transfer.Done()
+        # Ignoring a request would let the daemon believe that it was carried out.
+        name = type(request).__name__
+        self._world.checkers.fail(f"the simulated engine of {self._machine.name} does not know the request {name}")
+        return Failure(FailureKind.ENGINE_REFUSED, f"unknown request {name}")
+
+    async def _bring(self, image: str, holders: Sequence[str]) -> ImageSummary | Failure:
         name, _, digest = image.partition("@")
         if digest not in self._machine.images:
             await trio.sleep(self._world.entropy.uniform(*TRANSFER_S))
             sources = [self._world.nodes[address.partition(":")[0]] for address in holders]
             if not any(source.is_up and digest in source.machine.images for source in sources):
-                return {"error": "no node that has it accepts connections", "kind": "unreachable"}
+                return Failure(FailureKind.UNREACHABLE, "no node that has it accepts connections")
             build(self._machine, name, digest)
-        return {"image": self._machine.images[digest]}
+        return self._machine.images[digest]
 
     async def _forget(self, digest: str) -> bool:
         # Nothing can stop a deletion that the engine has begun, even if an operator deploys the image meanwhile.

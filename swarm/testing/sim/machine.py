@@ -29,6 +29,7 @@ from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.doubles.tunnels import MemoryTunnels
 from swarm.testing.executor import SimulatedExecutor, SimulatedMachine
 from swarm.testing.sim.docker_socket import SimDockerSocket
+from swarm.transfer.messages import ImageSummary
 
 EPOCH_S = 1_800_000_000.0
 """Wall time at the start of every world."""
@@ -100,7 +101,7 @@ class SimMachine:
     docker: SimDockerSocket = field(factory=SimDockerSocket)
     http: SimDockerSocket = field(factory=SimDockerSocket)
     """The port of `swarm up --http`."""
-    images: dict[str, dict[str, Any]] = field(factory=dict, kw_only=True)
+    images: dict[str, ImageSummary] = field(factory=dict, kw_only=True)
     """The images in its engine, by digest (`testing/sim/images.py`)."""
     facts: MachineFacts = MachineFacts()
     """What it measures for `swarm doctor`."""

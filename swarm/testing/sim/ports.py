@@ -44,7 +44,7 @@ from swarm.testing.sim.machine import PORT, Level, SimMachine, simulated_executo
 from swarm.testing.sim.net import Life, SimNetwork, listen_local_simulated
 from swarm.testing.sim.streams import SimStreams
 from swarm.testing.sim.virtual_time import call_at
-from swarm.transfer.service import ImageMover
+from swarm.transfer.service import TransferService
 from swarm.wire.local import LocalListener
 from swarm.wire.websocket.net import open_net
 
@@ -147,7 +147,7 @@ class SimPorts:
             return SimNetworkedExecutor(executor, executor, self.life)
         return SimExecutor(executor, self.life)
 
-    def image_mover(self, executor: SharesImages, state: StateDir) -> ImageMover:
+    def image_mover(self, executor: SharesImages, state: StateDir) -> TransferService:
         """That of a simulated engine (`testing/sim/images.py`)."""
         assert isinstance(executor, SimSharingExecutor), "no other one shares images"
         return executor.mover

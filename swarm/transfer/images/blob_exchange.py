@@ -1,14 +1,17 @@
-"""Passes layers from node to node: `GET /DIGEST` over mutual TLS.
+"""Exchanges image blobs between nodes: `GET /DIGEST` over mutual TLS.
 
-    200  the bytes from `start`, also while they still arrive here. Headers: Size, Depth
-    301  the digest of a manifest with which this node has the same image: its engine compresses layers in another way
-    303  the addresses of nodes that got it from here: they pass it on
-    404  it is not here
-    409  this node is no nearer to a complete copy than the one that asks
-    503  the engine is writing it: ask again
+    200  the bytes from offset `start`, streamed even while this node is still downloading them. Headers: Size, Depth
+    301  the digest of another manifest for the same image, because this node's engine compresses layers differently
+    303  the addresses of nodes that fetched the blob from here and can relay it
+    404  this node does not have the blob
+    409  this node is no closer to a complete blob than the requester
+    503  the engine is regenerating the blob; try again
 
-A node sends a large layer to one other node only, and names that node to everybody else. So a source sends one copy,
-however many want it. A node that others cannot reach is named in `without`, and no longer counts as one that passes it on.
+A node sends a large blob to one other node, and redirects all later requesters there. The nodes thus form a chain, and the
+source uploads the blob once. A requester lists the nodes that it cannot reach in `without`, and is not redirected to those.
+
+A blob's depth is the number of hops to a node that has all of it. A node that resumes a download accepts only a sender with a
+smaller depth than its own (`below`), so nodes never wait for each other in a cycle.
 """
 
 from __future__ import annotations
@@ -17,208 +20,211 @@ import json
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
+from typing import TypeAlias
 from urllib.parse import urlencode
 
 import trio
 from attrs import frozen
 
-from swarm.http.client import BadAnswer, fetch, read
+from swarm.http.client import fetch, read
+from swarm.http.docker_client import parse_error_message
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, header, json_response
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.blobs import UNKNOWN, Blob, BlobBroken, Blobs, NoRoom
-from swarm.transfer.engine import message_of
+from swarm.transfer.peers import CONNECTION_ERRORS, DialPeer
 
-SMALL_BYTES = 1024 * 1024
-"""A smaller blob is sent to everyone who asks: finding another node takes longer."""
-CONNECT_S = 4.0
-SILENCE_S = 10.0
-"""A node that sends nothing for so long is given up, and another one is asked."""
-PATIENCE_S = 20.0
-"""A transfer without any progress fails after this time. The task tries again later, and goes on where it ended."""
-PAUSE_S = 0.2
-PAUSE_S_MAX = 2.0
-"""Between two rounds through all nodes, doubled each time."""
-BEGIN_S = 5.0
-"""How long an asked node waits until it can say something."""
-NOWHERE = 1_000_000
-"""A depth that every node is below."""
-ENDED = (OSError, BadAnswer, trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError)
+SMALL_BLOB_BYTES = 1024 * 1024
+"""A blob up to this size is sent to every requester, because a redirect would take longer."""
+CONNECT_TIMEOUT_S = 4.0
+READ_TIMEOUT_S = 10.0
+"""If a node sends nothing for this long, the next node is tried."""
+STALL_TIMEOUT_S = 20.0
+"""A download fails after this long without progress. The task retries later and resumes at the same offset."""
+RETRY_DELAY_S = 0.2
+"""The first delay between two rounds through all holders. It doubles after each round without progress."""
+RETRY_DELAY_S_MAX = 2.0
+BLOB_WAIT_S = 5.0
+"""How long a node waits for a blob to become available before it answers a request for it."""
+UNLIMITED_DEPTH = 1_000_000
 
-Dial = Callable[[str], Awaitable[trio.abc.Stream]]
-"""Connects to the node at host:port, which has proved that it is one of this cluster. Raises one of `ENDED`."""
+RegenerateBlob: TypeAlias = Callable[[str, str], Awaitable[bool | str]]
+"""Given the digests of an image and of one of its blobs, asks the engine to produce that blob again. Returns True if the blob is
+cached or being produced, the digest of another manifest if only that one can be served, and a false value otherwise."""
 
 
-class Unreachable(BlobBroken):
+class HoldersUnreachable(BlobBroken):
     """No node that has the blob accepts connections."""
 
 
-class Remade(BlobBroken):
-    """No node has the blob any more, but one has the image under another manifest."""
+class ImageRecompressed(BlobBroken):
+    """No node has the blob any more, but one has the same image under the manifest `digest`."""
 
     def __init__(self, digest: str) -> None:
-        super().__init__(f"only {digest} is left of it")
+        super().__init__(f"the image is only available as {digest}")
         self.digest = digest
 
 
 @frozen
-class Wanted:
-    """An image that this node is getting."""
+class BlobSources:
+    """Says where the blobs of one image can be downloaded."""
 
     image: str
-    """Digest of its manifest, or of its index of platforms."""
+    """The digest of the image's manifest or index."""
     holders: Sequence[str]
-    """host:port of nodes that have it."""
-    me: str
-    """host:port at which others reach this node."""
+    """host:port of the nodes that have the image."""
+    own_address: str
+    """host:port at which other nodes reach this one."""
 
 
-class Peers:
-    """Both sides of the exchange. `make_again` has the engine write a blob of an image that it has, and returns at once: False if
-    it cannot, or the digest of the manifest with which it can give the image."""
+class BlobExchange:
+    """Serves blobs to other nodes, and downloads blobs from them."""
 
-    def __init__(
-        self,
-        blobs: Blobs,
-        dial: Dial,
-        entropy: Entropy,
-        make_again: Callable[[str, str], Awaitable[bool | str]],
-    ) -> None:
+    def __init__(self, blobs: Blobs, dial: DialPeer, entropy: Entropy, regenerate: RegenerateBlob) -> None:
         self._blobs = blobs
         self._dial = dial
         self._entropy = entropy
-        self._make_again = make_again
-        self._takers: dict[str, dict[str, None]] = {}
-        """Digest of a blob -> addresses of nodes that get it from here, or have got it."""
-        self.sent = self.received = 0
-        """Bytes of blobs since the start."""
+        self._regenerate = regenerate
+        self._receivers: dict[str, dict[str, None]] = {}
+        """Maps a blob's digest to the ordered set of addresses that are receiving it from here, or have received it."""
+        self.sent_bytes = 0
+        self.received_bytes = 0
 
-    # --- giving ----------------------------------------------------------------------------------------------------
-    async def answer(self, request: HttpRequest) -> Answer:
-        """Answer another node."""
-        digest, taker = request.path.removeprefix("/"), request.value("me")
+    # --- sending ---------------------------------------------------------------------------------------------------
+    async def handle_http(self, request: HttpRequest) -> Answer:
+        """Answer another node's request for a blob."""
+        digest, requester = request.path.removeprefix("/"), request.value("me")
         blob = self._blobs.find(digest)
         if blob is None:
-            made = await self._make_again(request.value("image"), digest)
-            if not made:
-                return Refusal(404, "not here")
-            if isinstance(made, str):
-                return json_response(made, 301)
+            regenerated = await self._regenerate(request.value("image"), digest)
+            if not regenerated:
+                return Refusal(404, "the other node does not have the blob")
+            if isinstance(regenerated, str):
+                return json_response(regenerated, 301)
             blob = self._blobs.find(digest)
             if blob is None:
-                return Refusal(503, "the engine is writing it")
-        with trio.move_on_after(BEGIN_S):
+                return Refusal(503, "the other node's engine is still exporting the blob")
+        with trio.move_on_after(BLOB_WAIT_S):
             try:
                 await blob.begun()
             except BlobBroken as error:
                 return Refusal(404, str(error))
         start = int(request.value("start", "0"))
-        if blob.size == UNKNOWN or blob.depth >= int(request.value("below", str(NOWHERE))) or start > blob.size:
-            return Refusal(409, "no nearer to a complete copy")
-        takers = self._takers.setdefault(digest, {})
-        without = request.value("without").split(",")
-        others = [each for each in takers if each != taker and each not in without]
-        if others and blob.size > SMALL_BYTES and request.value("final") != "1":
-            return json_response(self._shuffled(others), 303)
+        if blob.size == UNKNOWN or blob.depth >= int(request.value("below", str(UNLIMITED_DEPTH))) or start > blob.size:
+            return Refusal(409, "the other node is also waiting for the blob")
+        receivers = self._receivers.setdefault(digest, {})
+        unreachable = request.value("without").split(",")
+        relays = [each for each in receivers if each != requester and each not in unreachable]
+        # `final` means that the requester has already followed the redirects without success.
+        if relays and blob.size > SMALL_BLOB_BYTES and request.value("final") != "1":
+            return json_response(self._shuffle(relays), 303)
         headers = (("Content-Length", str(blob.size - start)), ("Size", str(blob.size)), ("Depth", str(blob.depth)))
-        takers[taker] = None
-        return Response(200, headers, self._send(blob, start, takers, taker))
+        receivers[requester] = None
+        return Response(200, headers, self._send(blob, start, receivers, requester))
 
-    async def _send(self, blob: Blob, start: int, takers: dict[str, None], taker: str) -> AsyncGenerator[bytes, None]:
-        is_sent = False
+    async def _send(
+        self, blob: Blob, start: int, receivers: dict[str, None], requester: str
+    ) -> AsyncGenerator[bytes, None]:
+        is_complete = False
         try:
-            async with aclosing(blob.read(start)) as parts:
-                async for part in parts:
-                    self.sent += len(part)
-                    yield part
-            is_sent = True
+            async with aclosing(blob.read(start)) as chunks:
+                async for chunk in chunks:
+                    self.sent_bytes += len(chunk)
+                    yield chunk
+            is_complete = True
         finally:
-            if not is_sent:
-                takers.pop(taker, None)
+            if not is_complete:
+                receivers.pop(requester, None)  # it cannot relay the blob
 
-    def _shuffled(self, addresses: list[str]) -> list[str]:
+    def _shuffle(self, addresses: list[str]) -> list[str]:
         return sorted(addresses, key=lambda _: self._entropy.uniform(0, 1))
 
-    # --- getting ---------------------------------------------------------------------------------------------------
-    async def fill(self, blob: Blob, wanted: Wanted) -> None:
-        """Get a blob, and after a break go on where it ended. A failure is left in the blob."""
+    # --- receiving -------------------------------------------------------------------------------------------------
+    async def download(self, blob: Blob, sources: BlobSources) -> None:
+        """Download a blob, resuming after interruptions. A failure is stored in the blob, where its readers see it."""
         try:
-            await self._fill(blob, wanted)
+            await self._download_with_retries(blob, sources)
         except BlobBroken as error:
             blob.fail(error)
         finally:
             if not blob.is_whole and blob.error is None:
                 blob.fail(BlobBroken("the transfer was interrupted"))
 
-    async def _fill(self, blob: Blob, wanted: Wanted) -> None:
-        silent: dict[str, None] = {}
-        """Nodes that accepted no connection."""
-        why, pause_s, is_final = "no node has it any more", PAUSE_S, False
-        progress_at, have, remade = trio.current_time(), blob.have, None
+    async def _download_with_retries(self, blob: Blob, sources: BlobSources) -> None:
+        unreachable: dict[str, None] = {}
+        reason, delay_s, refuses_redirects = "no node has it any more", RETRY_DELAY_S, False
+        progress_at, received, recompressed = trio.current_time(), blob.have, None
         while not blob.is_whole:
-            ask, asked = deque(wanted.holders), {wanted.me}
-            while ask and not blob.is_whole:
-                address = ask.popleft()
-                if address in asked:
+            # One round tries every holder once, and follows redirects depth first.
+            queue, tried = deque(sources.holders), {sources.own_address}
+            while queue and not blob.is_whole:
+                address = queue.popleft()
+                if address in tried:
                     continue
-                asked.add(address)
+                tried.add(address)
                 try:
                     stream = await self._connect(address)
-                except ENDED:
-                    silent[address] = None
+                except CONNECTION_ERRORS:
+                    unreachable[address] = None
                     continue
-                silent.pop(address, None)
+                unreachable.pop(address, None)
                 try:
-                    ask.extendleft(await self._receive(blob, wanted, stream, silent, is_final))
+                    queue.extendleft(await self._receive(blob, sources, stream, unreachable, refuses_redirects))
                 except NoRoom:
-                    raise
-                except Remade as error:
-                    remade = error
-                except (*ENDED, BlobBroken) as error:
-                    why = str(error) or "the connection broke off"
-            if blob.have > have:
-                progress_at, have, pause_s = trio.current_time(), blob.have, PAUSE_S
+                    raise  # the local disk is full, so another node would not help
+                except ImageRecompressed as error:
+                    recompressed = error  # a later node may still have the original
+                except (*CONNECTION_ERRORS, BlobBroken) as error:
+                    reason = str(error) or "the connection was lost"
+            if blob.have > received:
+                progress_at, received, delay_s = trio.current_time(), blob.have, RETRY_DELAY_S
             if not blob.is_whole:
-                if remade is not None:
-                    raise remade
-                if set(wanted.holders) <= silent.keys() and not have:
-                    raise Unreachable("no node that has it accepts connections")
-                if trio.current_time() > progress_at + PATIENCE_S:
-                    raise Unreachable(why) if set(wanted.holders) <= silent.keys() else BlobBroken(why)
-                is_final = True
-                await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                if recompressed is not None:
+                    raise recompressed
+                is_cut_off = set(sources.holders) <= unreachable.keys()
+                if is_cut_off and not received:
+                    raise HoldersUnreachable("no node that has it accepts connections")
+                if trio.current_time() > progress_at + STALL_TIMEOUT_S:
+                    raise HoldersUnreachable(reason) if is_cut_off else BlobBroken(reason)
+                refuses_redirects = True
+                await trio.sleep(delay_s)
+                delay_s = min(2 * delay_s, RETRY_DELAY_S_MAX)
 
     async def _connect(self, address: str) -> trio.abc.Stream:
-        with trio.fail_after(CONNECT_S):
+        with trio.fail_after(CONNECT_TIMEOUT_S):
             return await self._dial(address)
 
     async def _receive(
-        self, blob: Blob, wanted: Wanted, stream: trio.abc.Stream, silent: dict[str, None], is_final: bool
+        self,
+        blob: Blob,
+        sources: BlobSources,
+        stream: trio.abc.Stream,
+        unreachable: dict[str, None],
+        refuses_redirects: bool,
     ) -> list[str]:
-        """Get the rest of a blob from one node, or the addresses of others to ask."""
+        """Receive the rest of a blob from one node. If that node redirects, return the addresses to try instead."""
         query = {
-            "image": wanted.image,
-            "me": wanted.me,
+            "image": sources.image,
+            "me": sources.own_address,
             "start": blob.have,
-            "below": NOWHERE if blob.depth == UNKNOWN else blob.depth,
-            "without": ",".join(silent),
-            "final": int(is_final),
+            "below": UNLIMITED_DEPTH if blob.depth == UNKNOWN else blob.depth,
+            "without": ",".join(unreachable),
+            "final": int(refuses_redirects),
         }
-        with trio.fail_after(SILENCE_S) as patience:
-            answer = await fetch(stream, "GET", f"/{blob.digest}?{urlencode(query)}")
-            if answer.status != 200:
-                text = await read(answer)
-                if answer.status == 301:
-                    raise Remade(str(json.loads(text)))
-                if answer.status == 303:
-                    return [str(each) for each in json.loads(text)]
-                raise BlobBroken(message_of(text, "it refused"))
-            assert not isinstance(answer.body, bytes), "an answer from the network is read in parts"
-            async with aclosing(answer.body) as parts:
-                blob.begin(int(header(answer.headers, "size")), int(header(answer.headers, "depth")) + 1)
-                async for part in parts:
-                    blob.write(part)
-                    self.received += len(part)
-                    patience.deadline = trio.current_time() + SILENCE_S
+        with trio.fail_after(READ_TIMEOUT_S) as timeout:
+            response = await fetch(stream, "GET", f"/{blob.digest}?{urlencode(query)}")
+            if response.status != 200:
+                body = await read(response)
+                if response.status == 301:
+                    raise ImageRecompressed(str(json.loads(body)))
+                if response.status == 303:
+                    return [str(each) for each in json.loads(body)]
+                raise BlobBroken(parse_error_message(body, "the other node refused the request"))
+            assert not isinstance(response.body, bytes), "a response from the network is streamed"
+            async with aclosing(response.body) as chunks:
+                blob.begin(int(header(response.headers, "size")), int(header(response.headers, "depth")) + 1)
+                async for chunk in chunks:
+                    blob.write(chunk)
+                    self.received_bytes += len(chunk)
+                    timeout.deadline = trio.current_time() + READ_TIMEOUT_S
         blob.end()
         return []

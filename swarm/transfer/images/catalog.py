@@ -1,7 +1,7 @@
-"""What this node knows of the images that it can give to others. One small file, written as a whole.
+"""The catalog of the images that this node can serve to others. It is one small JSON file, rewritten on each change.
 
-The engine has the images themselves, each under a name that never moves: `swarm.invalid/app:a24f78d5b400`. An image
-without that name was deleted by somebody, and is no longer offered.
+The images themselves are in the engine, each under an immutable name such as `swarm.invalid/app:a24f78d5b400`. If that name is
+missing, somebody has deleted the image, and it is dropped from the catalog.
 """
 
 from __future__ import annotations
@@ -10,97 +10,107 @@ import json
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from attrs import asdict, evolve, field, frozen
 
 from swarm.model.image import KEPT_HOST, kept_name, with_tag
 from swarm.ports.storage import disk
+from swarm.transfer.messages import ImageSummary
 
-KEPT_PATTERN = f"{KEPT_HOST}/*"
+IMMUTABLE_NAME_PATTERN = f"{KEPT_HOST}/*"
+
+_KEY_BY_FIELD = {"is_fetched": "is_brought", "local_digest": "made"}
+"""The fields whose key in the file differs from their name. The keys are released and must not change."""
+_FIELD_BY_KEY = {key: name for name, key in _KEY_BY_FIELD.items()}
 
 
 @frozen
-class KnownImage:
-    """An image that this machine's engine has whole, and that other nodes can get."""
+class CatalogEntry:
+    """An image that is complete in the local engine, and that other nodes can fetch."""
 
     digest: str
     name: str
-    """As a user typed it first, with its tag. The same image may have more names."""
+    """The name and tag under which the image was first shared. It may have other names too."""
     id: str
-    """In this engine. Another engine may have another one."""
+    """The image ID in the local engine. Another engine may assign a different one."""
     size_bytes: int
-    """Of its compressed layers."""
+    """The total size of the compressed layers."""
     layers: Mapping[str, int] = field(factory=dict)
-    """Digest to size of what the engine has pushed, and will push again."""
-    is_brought: bool = False
-    """Swarm brought it here. Everything else on this machine belongs to people."""
+    """Maps the digest of each blob that the engine can push again to its size."""
+    is_fetched: bool = False
+    """Whether swarm fetched the image from another node. All other images on this machine belong to its users."""
     used_at: float = 0.0
-    """When it came, or was last wanted, in seconds since 1970."""
+    """When the image arrived or was last needed, in seconds since the epoch."""
     manifests: Mapping[str, str] = field(factory=dict)
-    """Its own and those below it, by digest. An engine may write others for the same content."""
-    made: str = ""
-    """Digest of the manifest under which this engine pushes it, if it compresses layers in another way than the one that built
-    the image."""
+    """The image's manifest and its child manifests, by digest. They are saved because an engine may regenerate different ones."""
+    local_digest: str = ""
+    """The manifest digest that the local engine produces, if it compresses layers differently from the engine that built them."""
 
     @property
-    def kept_name(self) -> str:
-        """Its name that never moves."""
+    def immutable_name(self) -> str:
+        """The `swarm.invalid/` name, which always refers to this image."""
         return kept_name(f"{self.name}@{self.digest}")
 
+    def summarize(self) -> ImageSummary:
+        """Return the fields that the daemon needs."""
+        return ImageSummary(self.digest, self.name, self.id, self.size_bytes, self.is_fetched, self.used_at)
 
-class Record:
-    """The known images by digest."""
+
+class ImageCatalog:
+    """The catalog entries by digest, backed by a file."""
 
     def __init__(self, path: Path) -> None:
         self._path = str(path)
-        self._images: dict[str, KnownImage] = {}
+        self._entries: dict[str, CatalogEntry] = {}
         if path.exists():
-            try:
-                found = json.loads(disk.read_bytes(self._path))
-                self._images = {one["digest"]: KnownImage(**one) for one in found}
-            except (ValueError, TypeError, KeyError):
-                self._images = {}  # it can be learned again
+            # A damaged file counts as empty: its images can be shared or fetched again.
+            with suppress(ValueError, TypeError, LookupError):
+                saved = json.loads(disk.read_bytes(self._path))
+                entries = [CatalogEntry(**{_FIELD_BY_KEY.get(key, key): one[key] for key in one}) for one in saved]
+                self._entries = {entry.digest: entry for entry in entries}
 
     @property
-    def images(self) -> Mapping[str, KnownImage]:
-        """All of them. A live view."""
-        return self._images
+    def entries(self) -> Mapping[str, CatalogEntry]:
+        """A live view of all entries, by digest."""
+        return self._entries
 
-    def find(self, digest: str) -> KnownImage | None:
-        """The image with this digest, or pushed with it."""
-        found = self._images.get(digest)
-        return found or next((one for one in self._images.values() if digest and one.made == digest), None)
+    def find(self, digest: str) -> CatalogEntry | None:
+        """Return the entry whose digest or local digest matches, or None."""
+        entry = self._entries.get(digest)
+        return entry or next((one for one in self._entries.values() if digest and one.local_digest == digest), None)
 
-    def put(self, image: KnownImage) -> None:
-        """Add an image, or renew what is known of it. One that a person built here stays theirs."""
-        self.put_all([image])
+    def put(self, entry: CatalogEntry) -> None:
+        """Add or update an entry. An existing entry keeps its name, and a user's own image never becomes a fetched one."""
+        self.put_all([entry])
 
-    def put_all(self, images: Iterable[KnownImage]) -> None:
-        """The same for several, with one write."""
-        for image in images:
-            known = self._images.get(image.digest, image)
-            is_brought = known.is_brought and image.is_brought
-            self._images[image.digest] = evolve(image, name=known.name, is_brought=is_brought)
+    def put_all(self, entries: Iterable[CatalogEntry]) -> None:
+        """Add or update several entries like `put`, with a single write."""
+        for entry in entries:
+            old = self._entries.get(entry.digest, entry)
+            self._entries[entry.digest] = evolve(entry, name=old.name, is_fetched=old.is_fetched and entry.is_fetched)
         self._save()
 
     def drop(self, digest: str) -> None:
-        if self._images.pop(digest, None) is not None:
+        """Remove an entry, if it exists."""
+        if self._entries.pop(digest, None) is not None:
             self._save()
 
-    def keep_only(self, names: Mapping[str, str]) -> None:
-        """Forget images that the engine no longer has. `names` are its names that never move."""
-        gone = [digest for digest, image in self._images.items() if with_tag(image.kept_name) not in names]
+    def keep_only(self, immutable_names: Mapping[str, str]) -> None:
+        """Remove the entries whose immutable name the engine no longer has."""
+        gone = [digest for digest, one in self._entries.items() if with_tag(one.immutable_name) not in immutable_names]
         for digest in gone:
-            del self._images[digest]
+            del self._entries[digest]
         if gone:
             self._save()
 
-    def layer_size(self, digest: str) -> int | None:
-        """The size of a layer that the engine has pushed for one of the images; None for others."""
-        return next((one.layers[digest] for one in self._images.values() if digest in one.layers), None)
+    def find_layer_size(self, digest: str) -> int | None:
+        """Return the size of a layer of any cataloged image, or None if no image has that layer."""
+        return next((one.layers[digest] for one in self._entries.values() if digest in one.layers), None)
 
     def _save(self) -> None:
-        written: list[dict[str, Any]] = [asdict(one) for one in self._images.values()]
-        with suppress(OSError):  # a full disk: the next change writes it, and until then memory has it
-            disk.replace_bytes(self._path, json.dumps(written).encode())
+        saved = [
+            {_KEY_BY_FIELD.get(name, name): value for name, value in asdict(entry).items()}
+            for entry in self._entries.values()
+        ]
+        with suppress(OSError):  # on a full disk, the entries stay in memory and the next change saves them
+            disk.replace_bytes(self._path, json.dumps(saved).encode())

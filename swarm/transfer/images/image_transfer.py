@@ -1,13 +1,13 @@
-"""Offers images of this machine's engine to other nodes, and brings theirs into it.
+"""Shares the local engine's images with other nodes, and fetches theirs into it.
 
-Each engine pushes to its own node and pulls from its own node. An engine knows best which layers it has, so only missing
-ones travel, and nothing here reads an engine's files.
+Each engine pushes to and pulls from the loopback registry of its own node, and the nodes exchange blobs. The engine knows which
+layers it already has, so only missing layers are transferred, and nothing here reads the engine's files.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
@@ -15,343 +15,350 @@ from typing import Any
 import trio
 from attrs import evolve
 
+from swarm.http.docker_client import EngineError
 from swarm.model.image import with_tag
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.blobs import Blob, BlobBroken, Blobs, megabytes
 from swarm.runtime.scope import to_the_end
-from swarm.transfer.engine import EngineError, LocalEngine, Login, UnusedImage
-from swarm.transfer.images.blob_exchange import BEGIN_S, Peers, Remade, Wanted
-from swarm.transfer.images.catalog import KEPT_PATTERN, KnownImage, Record
+from swarm.transfer.engine import LocalEngine, LoopbackLogin
+from swarm.transfer.images.blob_exchange import BLOB_WAIT_S, BlobExchange, BlobSources, ImageRecompressed
+from swarm.transfer.images.catalog import IMMUTABLE_NAME_PATTERN, CatalogEntry, ImageCatalog
+from swarm.transfer.messages import FetchImage, ImageProvenance, UnusedImage
+from swarm.transfer.service import OnProgress, ignore_progress
 
 REPOSITORY = "images"
-"""The name of every image in the loopback registry. An engine remembers by repository what it has pushed, so with one for all,
-images share their layers."""
+"""The repository of every image in the loopback registry. An engine tracks pushed layers per repository, so a single repository
+lets images share layers."""
 TAG_BYTES = 8
-Say = Callable[[str], None]
-"""Takes the progress in words."""
 
 
-class NotHere(Exception):
-    """This machine's engine does not have the image."""
+class ImageNotFound(Exception):
+    """The local engine does not have the image."""
 
 
-class Transfer:
-    """Moves images between this engine and the other nodes. Jobs run in `nursery`."""
+class ImageTransfer:
+    """Moves images between the local engine and other nodes. Background work runs in `nursery`."""
 
     def __init__(
         self,
         engine: LocalEngine,
         blobs: Blobs,
-        record: Record,
-        login: Login,
+        catalog: ImageCatalog,
+        login: LoopbackLogin,
         clock: Clock,
         entropy: Entropy,
         nursery: trio.Nursery,
     ) -> None:
         self._engine = engine
         self._blobs = blobs
-        self.record = record
+        self._catalog = catalog
         self._login = login
+        self._repository = f"{login.address}/{REPOSITORY}"
         self._clock = clock
         self._entropy = entropy
         self._nursery = nursery
-        self.peers: Peers
-        """Set before the first call."""
-        self.pushed: dict[str, str] = {}
-        """Tag of a push -> digest of the manifest, as the registry got it."""
-        self._wanted: dict[str, Wanted] = {}
-        """Digest of a blob -> the image that needs it."""
-        self._needed: dict[str, trio.Event] = {}
-        """Digest of a blob that other nodes wait for -> set when the engine has been asked for it."""
-        self._pushing = trio.Lock()
-        self._disk = ""
+        self.exchange: BlobExchange
+        """Must be assigned before first use. It is not a parameter because it calls back into `regenerate_blob`."""
+        self.pushed_digests: dict[str, str] = {}
+        """Maps the tag of a push to its manifest digest. The loopback registry fills it in."""
+        self._sources: dict[str, BlobSources] = {}
+        """Maps the digest of a blob that a pull may need to the nodes that have it."""
+        self._regenerating: dict[str, trio.Event] = {}
+        """Maps the digest of a blob that other nodes are waiting for to an event that is set when its push has ended."""
+        self._push_lock = trio.Lock()
+        self._engine_directory = ""
 
-    # --- giving ----------------------------------------------------------------------------------------------------
-    async def offer(self, name: str, say: Say) -> KnownImage:
-        """Make an image of this engine available to other nodes. Raises `NotHere` and `EngineError`."""
-        found = await self._inspect(name)
-        id = str(found["Id"])
-        known = await self._offered(id)
-        if known is not None:
-            return known
-        digest = await self._push(id, say)
-        manifests = await self._manifests_of(digest)
-        layers, now = _layers(manifests), self._clock.now()
-        image = KnownImage(digest, with_tag(name), id, sum(layers.values()), layers, used_at=now, manifests=manifests)
-        await self._engine.tag(id, *image.kept_name.rsplit(":", 1))
-        self.record.put(image)
-        return image
+    @property
+    def has_work(self) -> bool:
+        """Whether a push is running or any blobs are cached."""
+        return self._push_lock.locked() or not self._blobs.is_empty
+
+    # --- sending ---------------------------------------------------------------------------------------------------
+    async def share(self, name: str, on_progress: OnProgress) -> CatalogEntry:
+        """Make a local image available to other nodes. Raises `ImageNotFound` or `EngineError`."""
+        id = str((await self._inspect(name))["Id"])
+        entry = await self._find_shared(id)
+        if entry is not None:
+            return entry  # images are immutable, so there is nothing new to push
+        digest = await self._push(id, on_progress)
+        manifests = await self._read_manifests(digest)
+        layers, now = _map_blob_sizes(manifests), self._clock.now()
+        entry = CatalogEntry(digest, with_tag(name), id, sum(layers.values()), layers, used_at=now, manifests=manifests)
+        await self._engine.tag(id, *entry.immutable_name.rsplit(":", 1))
+        self._catalog.put(entry)
+        return entry
 
     async def _inspect(self, name: str) -> dict[str, Any]:
-        found = await self._engine.inspect(name)
-        if found is None:
-            raise NotHere(f"this machine's engine has no image {name}")
-        return found
+        description = await self._engine.inspect_image(name)
+        if description is None:
+            raise ImageNotFound(f"this machine's engine has no image {name}")
+        return description
 
-    async def _offered(self, id: str) -> KnownImage | None:
-        """The image with this id in the engine, if other nodes can get it already. An image never changes."""
-        names = await self._engine.names(KEPT_PATTERN)
-        for known in self.record.images.values():
-            if known.id == id and names.get(known.kept_name) == id:
-                return known
+    async def _find_shared(self, id: str) -> CatalogEntry | None:
+        """Return the entry for an image ID if other nodes can already fetch that image, or else None."""
+        names = await self._engine.list_names(IMMUTABLE_NAME_PATTERN)
+        for entry in self._catalog.entries.values():
+            if entry.id == id and names.get(entry.immutable_name) == id:
+                return entry
         return None
 
-    async def origin(self, name: str) -> tuple[bool | None, tuple[str, ...], KnownImage | None]:
-        """Whether an image was built on this machine, its digests in registries, and the image if it was offered already.
-        None if the engine does not tell.
+    async def find_provenance(self, name: str) -> ImageProvenance:
+        """Return where a local image came from. Raises `ImageNotFound` or `EngineError`."""
+        description = await self._inspect(name)
+        digests = tuple([str(each).rpartition("@")[2] for each in description.get("RepoDigests") or ()])
+        shared = await self._find_shared(str(description["Id"]))
+        is_built: bool | None = False
+        if not digests or (description.get("Identity") or {}).get("Build"):
+            is_built = True
+        elif description["Id"] in digests and "Identity" not in description:
+            # With the containerd store, even a built image has a digest, which equals its ID. Only `Identity` could tell.
+            is_built = None
+        return ImageProvenance(is_built, digests, shared.digest if shared else "")
 
-        Raises `NotHere`.
+    async def _push(self, id: str, on_progress: OnProgress) -> str:
+        """Push an image to the loopback registry, and return its manifest digest.
+
+        The temporary tag is unique to this push and is set by image ID, so a concurrent build cannot change what is pushed.
         """
-        found = await self._inspect(name)
-        digests = tuple([str(each).rpartition("@")[2] for each in found.get("RepoDigests") or ()])
-        offered = await self._offered(str(found["Id"]))
-        if not digests or (found.get("Identity") or {}).get("Build"):
-            return True, digests, offered
-        # With the containerd store, every image has a digest, and it is the id. Older engines say no more.
-        is_unknown = found["Id"] in digests and "Identity" not in found
-        return None if is_unknown else False, digests, offered
-
-    async def _push(self, id: str, say: Say) -> str:
-        """Have the engine push the image. Returns the digest of its manifest.
-
-        The tag belongs to this push and names the image by its id, so a build at the same moment changes nothing.
-        """
-        repository, tag = f"{self._login.place}/{REPOSITORY}", self._entropy.bytes(TAG_BYTES).hex()
-        async with self._pushing:
-            await self._engine.tag(id, repository, tag)
-            last = ""
-            sent: dict[str, tuple[int, int]] = {}
+        tag = self._entropy.bytes(TAG_BYTES).hex()
+        async with self._push_lock:
+            await self._engine.tag(id, self._repository, tag)
+            reported_digest = ""
+            progress: dict[str, tuple[int, int]] = {}
             try:
-                async with aclosing(self._engine.push(repository, tag, self._login)) as messages:
+                async with aclosing(self._engine.push(self._repository, tag, self._login)) as messages:
                     async for message in messages:
-                        last = str((message.get("aux") or {}).get("Digest") or last)
-                        _tell(message, sent, say, "reading")
+                        reported_digest = str((message.get("aux") or {}).get("Digest") or reported_digest)
+                        _report_progress(message, progress, on_progress, "reading")
             finally:
-                await to_the_end(partial(self._engine.untag, f"{repository}:{tag}"))
-        # Engines push one platform of an incomplete index without its tag, and tell the digest alone.
-        return self.pushed.pop(tag, "") or last
+                await to_the_end(partial(self._engine.untag, f"{self._repository}:{tag}"))
+        # If an index is incomplete, the engine pushes one platform without the tag, and only reports its digest.
+        return self.pushed_digests.pop(tag, "") or reported_digest
 
-    async def _manifests_of(self, digest: str) -> dict[str, str]:
-        """A manifest and those below it by digest, as far as they are here."""
+    async def _read_manifests(self, digest: str) -> dict[str, str]:
+        """Return a manifest and its child manifests by digest, leaving out any that are not cached."""
         blob = self._blobs.find(digest)
         if blob is None:
             return {}
         text = (await blob.content()).decode()
-        found = {digest: text}
-        for each in json.loads(text).get("manifests") or ():
-            found.update(await self._manifests_of(str(each["digest"])))
-        return found
+        manifests = {digest: text}
+        for child in json.loads(text).get("manifests") or ():
+            manifests.update(await self._read_manifests(str(child["digest"])))
+        return manifests
 
-    def pushed_before(self, digest: str) -> int | None:
-        """The size of a layer that the engine need not push, since it can do so later; None for others."""
-        return None if digest in self._needed else self.record.layer_size(digest)
+    def find_skippable_layer(self, digest: str) -> int | None:
+        """Return a layer's size if a push may skip it because it can be regenerated on demand, or else None."""
+        return None if digest in self._regenerating else self._catalog.find_layer_size(digest)
 
-    async def make_again(self, image: str, digest: str) -> bool | str:
-        """Have the engine push a blob once more, since its file is gone. See `Peers`."""
-        known = self.record.find(image)
-        if known is None:
+    async def regenerate_blob(self, image: str, digest: str) -> bool | str:
+        """Make the engine push a blob that has left the cache. See `RegenerateBlob` for the result."""
+        entry = self._catalog.find(image)
+        if entry is None:
             return False
-        if digest in known.manifests:
-            self._blobs.add(known.manifests[digest].encode())
+        if digest in entry.manifests:
+            self._blobs.add(entry.manifests[digest].encode())
             return True
-        asked = self._needed.get(digest)
-        if asked is None:
-            asked = self._needed[digest] = trio.Event()
-            self._nursery.start_soon(self._write_again, known, digest, asked)
-        with trio.move_on_after(BEGIN_S):
-            await asked.wait()
-        if digest in self._needed or self._blobs.find(digest) is not None:
+        finished = self._regenerating.get(digest)
+        if finished is None:
+            finished = self._regenerating[digest] = trio.Event()
+            self._nursery.start_soon(self._push_again, entry, digest, finished)
+        with trio.move_on_after(BLOB_WAIT_S):
+            await finished.wait()
+        if digest in self._regenerating or self._blobs.find(digest) is not None:
             return True
-        known = self.record.find(image)
-        return known.made if known is not None and known.made != image else False
+        # The push ended without producing the blob, but it may have recorded another manifest for the image.
+        entry = self._catalog.find(image)
+        return entry.local_digest if entry is not None and entry.local_digest != image else False
 
-    async def _write_again(self, known: KnownImage, digest: str, asked: trio.Event) -> None:
+    async def _push_again(self, entry: CatalogEntry, digest: str, finished: trio.Event) -> None:
         try:
-            made = await self._push(known.id, lambda text: None)
+            local_digest = await self._push(entry.id, ignore_progress)
             if self._blobs.find(digest) is None:
-                manifests = await self._manifests_of(made)
-                if _configs(manifests) & _configs(known.manifests):
-                    self.record.put(evolve(known, made=made, manifests={**known.manifests, **manifests}))
+                # The engine compressed the layers differently. The result is usable only if it is still the same image.
+                manifests = await self._read_manifests(local_digest)
+                if _collect_configs(manifests) & _collect_configs(entry.manifests):
+                    merged = {**entry.manifests, **manifests}
+                    self._catalog.put(evolve(entry, local_digest=local_digest, manifests=merged))
                 else:
-                    self.record.drop(known.digest)
+                    self._catalog.drop(entry.digest)
         except EngineError:
-            if await self._is_gone(known):
-                self.record.drop(known.digest)
+            if await self._is_deleted(entry):
+                self._catalog.drop(entry.digest)
         finally:
-            del self._needed[digest]
-            asked.set()
+            del self._regenerating[digest]
+            finished.set()
 
-    async def _is_gone(self, known: KnownImage) -> bool:
+    async def _is_deleted(self, entry: CatalogEntry) -> bool:
         try:
-            return await self._engine.inspect(known.kept_name) is None
+            return await self._engine.inspect_image(entry.immutable_name) is None
         except EngineError:
             return False
 
-    # --- getting ---------------------------------------------------------------------------------------------------
-    async def bring(
-        self, image: str, holders: Sequence[str], me: str, say: Say, *, assigns_name: bool = True
-    ) -> KnownImage:
-        """Bring an image, which is named with its digest, from other nodes into this engine.
-
-        Without `assigns_name`, the engine gets only the image's kept name. Raises `BlobBroken`, when trying again
-        later helps, and `EngineError`.
-        """
-        name, _, digest = image.partition("@")
-        known = self.record.find(digest)
-        if known is not None and await self._engine.inspect(known.kept_name) is not None:
-            if assigns_name:
-                await self._assign_name(known.id, with_tag(name))
-            return known
-        wanted, made = Wanted(digest, holders, me), ""
-        layers = await self._prepare(digest, wanted)
-        manifests = await self._manifests_of(digest)
+    # --- receiving -------------------------------------------------------------------------------------------------
+    async def fetch(self, request: FetchImage, on_progress: OnProgress) -> CatalogEntry:
+        """Fetch an image from other nodes into the local engine. Raises `BlobBroken`, which is retryable, or `EngineError`."""
+        name, _, digest = request.image.partition("@")
+        entry = self._catalog.find(digest)
+        if entry is not None and await self._engine.inspect_image(entry.immutable_name) is not None:
+            if request.assigns_name:
+                await self._assign_name(entry.id, with_tag(name))
+            return entry
+        sources, local_digest = BlobSources(digest, request.holders, request.own_address), ""
+        layers = await self._fetch_manifests(digest, sources)
+        manifests = await self._read_manifests(digest)
         try:
-            id = await self._pull(digest, layers, say)
-        except Remade as left:
-            made = left.digest
-            layers = await self._prepare(made, evolve(wanted, image=made))
-            others = await self._manifests_of(made)
-            if not _configs(others) & _configs(manifests):
-                raise BlobBroken(f"{made} is another image") from None
-            manifests |= others
-            id = await self._pull(made, layers, say)
+            id = await self._pull(digest, layers, on_progress)
+        except ImageRecompressed as redirect:
+            # The holder is not trusted: its manifest must share a configuration with the one that was requested.
+            local_digest = redirect.digest
+            layers = await self._fetch_manifests(local_digest, evolve(sources, image=local_digest))
+            substitutes = await self._read_manifests(local_digest)
+            if not _collect_configs(substitutes) & _collect_configs(manifests):
+                raise BlobBroken(f"a node offered {local_digest} as a substitute, but it is another image") from None
+            manifests |= substitutes
+            id = await self._pull(local_digest, layers, on_progress)
         size, now = sum(layers.values()), self._clock.now()
-        brought = KnownImage(digest, with_tag(name), id, size, layers, True, now, manifests, made)
-        await self._engine.tag(id, *brought.kept_name.rsplit(":", 1))
-        if assigns_name:
-            await self._assign_name(id, brought.name)
-        await self._engine.untag(f"{self._login.place}/{REPOSITORY}@{made or digest}")
-        self.record.put(brought)
-        return brought
+        entry = CatalogEntry(digest, with_tag(name), id, size, layers, True, now, manifests, local_digest)
+        await self._engine.tag(id, *entry.immutable_name.rsplit(":", 1))
+        if request.assigns_name:
+            await self._assign_name(id, entry.name)
+        await self._engine.untag(f"{self._repository}@{local_digest or digest}")
+        self._catalog.put(entry)
+        return entry
 
-    async def _pull(self, digest: str, layers: Mapping[str, int], say: Say) -> str:
-        """Have the engine pull an image whose manifest is here. Returns its id there."""
-        repository = f"{self._login.place}/{REPOSITORY}"
-        came: dict[str, tuple[int, int]] = {}
+    async def _pull(self, digest: str, layers: Mapping[str, int], on_progress: OnProgress) -> str:
+        """Pull an image whose manifest is cached from the loopback registry, and return its image ID."""
+        progress: dict[str, tuple[int, int]] = {}
         try:
-            async with aclosing(self._engine.pull(repository, digest, self._login)) as messages:
+            async with aclosing(self._engine.pull(self._repository, digest, self._login)) as messages:
                 async for message in messages:
-                    _tell(message, came, say, "fetching")
+                    _report_progress(message, progress, on_progress, "fetching")
         except EngineError:
-            self._blame(layers)
+            self._raise_download_error(layers)
             raise
-        found = await self._engine.inspect(f"{repository}@{digest}")
-        if found is None:
-            raise EngineError("the engine has lost the image while it was pulled")
-        return str(found["Id"])
+        description = await self._engine.inspect_image(f"{self._repository}@{digest}")
+        if description is None:
+            raise EngineError("the image was removed from the engine during the pull")
+        return str(description["Id"])
 
-    async def _prepare(self, digest: str, wanted: Wanted) -> dict[str, int]:
-        """Get the manifests, and note which nodes have the layers. Returns the layers' sizes."""
-        self._wanted[digest] = wanted
-        blob = await self.get(digest)
-        assert blob is not None, "it was just noted where it is"
+    async def _fetch_manifests(self, digest: str, sources: BlobSources) -> dict[str, int]:
+        """Fetch a manifest and its children, and record where their blobs can be found. Return the blob sizes by digest."""
+        self._sources[digest] = sources
+        blob = await self.get_blob(digest)
+        assert blob is not None, "its sources were just recorded"
         manifest = json.loads(await blob.content())
-        found = {str(each["digest"]): int(each["size"]) for each in _parts(manifest)}
-        self._wanted.update(dict.fromkeys(found, wanted))
-        for each in manifest.get("manifests") or ():
-            with suppress(BlobBroken):  # of another platform, which the sender does not have either
-                found.update(await self._prepare(str(each["digest"]), wanted))
-        return found
+        sizes = {str(each["digest"]): int(each["size"]) for each in _list_descriptors(manifest)}
+        self._sources.update(dict.fromkeys(sizes, sources))
+        for child in manifest.get("manifests") or ():
+            with suppress(BlobBroken):  # an index may list platforms that the holder does not have either
+                sizes.update(await self._fetch_manifests(str(child["digest"]), sources))
+        return sizes
 
-    async def get(self, digest: str) -> Blob | None:
-        """A blob that is here, or on its way from another node; None when no image is known that needs it. Raises
-        `BlobBroken`."""
+    async def get_blob(self, digest: str) -> Blob | None:
+        """Return a cached blob, or start its download and return it once its size is known.
+
+        Return None if the blob is neither cached nor part of an image being fetched. Raises `BlobBroken`.
+        """
         blob = self._blobs.find(digest)
         if blob is None:
-            wanted = self._wanted.get(digest)
-            if wanted is None:
+            sources = self._sources.get(digest)
+            if sources is None:
                 return None
             blob = self._blobs.new(digest)
-            self._nursery.start_soon(self.peers.fill, blob, wanted)
+            self._nursery.start_soon(self.exchange.download, blob, sources)
         await blob.begun()
         return blob
 
-    def _blame(self, layers: Mapping[str, int]) -> None:
-        """Raise what is known of a failed pull. The engine's own error says less."""
+    def _raise_download_error(self, layers: Mapping[str, int]) -> None:
+        """Raise the error of a failed layer download, if there is one. It is more specific than the engine's pull error."""
         for digest in layers:
             error = self._blobs.error_of(digest)
-            if isinstance(error, Remade):
+            if isinstance(error, ImageRecompressed):
                 raise error
             if error is not None:
-                have = sum(self._blobs.bytes_of(each) for each in layers)
-                arrived = f"{megabytes(have)} of {megabytes(sum(layers.values()))} are here; " if have else ""
-                raise type(error)(f"{arrived}{error}")
+                received = sum(self._blobs.bytes_of(each) for each in layers)
+                prefix = f"received {megabytes(received)} of {megabytes(sum(layers.values()))}; " if received else ""
+                raise type(error)(f"{prefix}{error}")
 
     async def _assign_name(self, id: str, name: str) -> None:
-        """Give an image the name that its user typed, unless an image that was built, loaded or pulled here has it."""
-        holder = await self._engine.inspect(name)
-        if holder is not None:
-            # A kept name proves nothing: an image that was built here gets one when it is offered.
-            records = [known for known in self.record.images.values() if known.id == holder["Id"]]
-            if not records or not all(known.is_brought for known in records):
+        """Tag an image with the user's name for it, unless that name belongs to an image built, loaded or pulled here."""
+        current = await self._engine.inspect_image(name)
+        if current is not None:
+            # An immutable name proves nothing: an image that was built here also gets one when it is shared.
+            entries = [entry for entry in self._catalog.entries.values() if entry.id == current["Id"]]
+            if not entries or not all(entry.is_fetched for entry in entries):
                 return
         await self._engine.tag(id, *name.rsplit(":", 1))
 
-    @property
-    def has_work(self) -> bool:
-        """Whether layers are here, or on their way."""
-        return self._pushing.locked() or not self._blobs.is_empty
+    # --- inventory and garbage collection --------------------------------------------------------------------------
+    async def list_images(self) -> list[CatalogEntry]:
+        """Drop the entries of images that the engine no longer has, and return the rest. Raises `EngineError`."""
+        if self._catalog.entries:
+            self._catalog.keep_only(await self._engine.list_names(IMMUTABLE_NAME_PATTERN))
+        return [*self._catalog.entries.values()]
 
-    # --- keeping ---------------------------------------------------------------------------------------------------
-    async def held(self) -> list[KnownImage]:
-        """The images that the engine still has. Raises `EngineError`."""
-        if self.record.images:
-            self.record.keep_only(await self._engine.names(KEPT_PATTERN))
-        return [*self.record.images.values()]
+    async def release(self, digest: str) -> bool:
+        """Stop serving an image. Return False if a container needs it.
 
-    async def forget(self, digest: str) -> bool:
-        """Delete an image that swarm brought here. One that was built here loses only swarm's name, and is deleted if it has
-        no other. False if a container needs it."""
-        known = self.record.find(digest)
-        if known is None:
+        A fetched image is removed. An image that was built here loses only its immutable name, so it is removed only if it has
+        no other name.
+        """
+        entry = self._catalog.find(digest)
+        if entry is None:
             return True
-        if await self._engine.is_used(known.id):
+        if await self._engine.is_image_used(entry.id):
             return False
-        if known.is_brought:
-            named = await self._engine.inspect(known.name)
-            if named is not None and named["Id"] == known.id:
-                await self._engine.remove(known.name)
-        if not await self._engine.remove(known.kept_name):
+        if entry.is_fetched:
+            named = await self._engine.inspect_image(entry.name)
+            if named is not None and named["Id"] == entry.id:
+                await self._engine.remove_image(entry.name)
+        if not await self._engine.remove_image(entry.immutable_name):
             return False
-        self.record.drop(digest)
+        self._catalog.drop(digest)
         return True
 
-    def used(self, digests: Sequence[str]) -> None:
-        """These images are needed now."""
+    def mark_used(self, digests: Sequence[str]) -> None:
+        """Record that these images are needed now."""
         now = self._clock.now()
-        self.record.put_all([evolve(one, used_at=now) for one in map(self.record.find, digests) if one is not None])
+        self._catalog.put_all([evolve(one, used_at=now) for one in map(self._catalog.find, digests) if one is not None])
 
-    async def unused(self) -> list[UnusedImage]:
-        return await self._engine.unused_images(self._login.place)
+    async def list_unused(self) -> list[UnusedImage]:
+        """Return all local images that no container uses and that are not being pushed."""
+        return await self._engine.list_unused_images(self._login.address)
 
-    async def disk(self) -> str:
-        """The folder in which the engine keeps its images."""
-        if not self._disk:
-            self._disk = await self._engine.folder()
-        return self._disk
-
-
-def _layers(manifests: Mapping[str, str]) -> dict[str, int]:
-    """The sizes of all layers and configurations, by digest."""
-    parts = [part for text in manifests.values() for part in _parts(json.loads(text))]
-    return {str(part["digest"]): int(part["size"]) for part in parts}
+    async def get_engine_directory(self) -> str:
+        """Return the directory in which the engine stores its images. The answer is cached."""
+        if not self._engine_directory:
+            self._engine_directory = await self._engine.get_root_directory()
+        return self._engine_directory
 
 
-def _configs(manifests: Mapping[str, str]) -> set[str]:
-    """The digests of the configurations. Each names its layers by what they unpack to, so images that share one are the same."""
-    return {str(found["digest"]) for text in manifests.values() if (found := json.loads(text).get("config"))}
+def _map_blob_sizes(manifests: Mapping[str, str]) -> dict[str, int]:
+    """Return the sizes of all layers and configurations, by digest."""
+    descriptors = [each for text in manifests.values() for each in _list_descriptors(json.loads(text))]
+    return {str(each["digest"]): int(each["size"]) for each in descriptors}
 
 
-def _parts(manifest: dict[str, Any]) -> list[dict[str, Any]]:
+def _collect_configs(manifests: Mapping[str, str]) -> set[str]:
+    """Return the digests of the image configurations.
+
+    A configuration lists the digests of the uncompressed layers, so two manifests that share one describe the same image.
+    """
+    return {str(config["digest"]) for text in manifests.values() if (config := json.loads(text).get("config"))}
+
+
+def _list_descriptors(manifest: dict[str, Any]) -> list[dict[str, Any]]:
     config = manifest.get("config")
     return [*(manifest.get("layers") or ()), *([config] if config else [])]
 
 
-def _tell(message: dict[str, Any], parts: dict[str, tuple[int, int]], say: Say, verb: str) -> None:
-    """Put the engine's progress into words: `fetching: 12 of 30 MB`."""
+def _report_progress(
+    message: dict[str, Any], progress: dict[str, tuple[int, int]], on_progress: OnProgress, verb: str
+) -> None:
+    """Add an engine message to the per-layer `progress`, and report the total, such as `fetching: 12 MB of 30 MB`."""
     detail = message.get("progressDetail") or {}
     if message.get("status") in ("Pushing", "Downloading") and detail.get("total"):
-        parts[str(message.get("id"))] = int(detail.get("current") or 0), int(detail["total"])
-        done, total = sum(done for done, _ in parts.values()), sum(total for _, total in parts.values())
-        say(f"{verb}: {megabytes(min(done, total))} of {megabytes(total)}")
+        progress[str(message.get("id"))] = int(detail.get("current") or 0), int(detail["total"])
+        done, total = sum(done for done, _ in progress.values()), sum(total for _, total in progress.values())
+        on_progress(f"{verb}: {megabytes(min(done, total))} of {megabytes(total)}")

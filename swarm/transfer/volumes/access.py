@@ -12,10 +12,11 @@ from typing import Any, TypeVar
 
 import trio
 
+from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.ports import threads
 from swarm.ports.storage.volume_disk import DiskVolumeStorage, ListedVolume
 from swarm.ports.storage.volume_storage import VolumeError, VolumeStorage
-from swarm.transfer.engine import EngineError, LocalEngine, NoEngine, is_plain
+from swarm.transfer.engine import LocalEngine, is_plain_volume
 
 T = TypeVar("T")
 
@@ -25,13 +26,13 @@ _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 
 
 class EngineVolumes:
-    """Implements `VolumeAccess`."""
+    """Implements `VolumeAccess` for the volumes of the local engine."""
 
     def __init__(self, engine: LocalEngine) -> None:
         self._engine = _BlockingEngine(engine)
 
     async def run(self, procedure: Callable[[VolumeStorage], T]) -> T:
-        """See `VolumeAccess`."""
+        """Run a blocking procedure in a thread, and return its result."""
         return await threads.run_sync(procedure, DiskVolumeStorage(self._engine))
 
 
@@ -42,31 +43,31 @@ class _BlockingEngine:
         self._engine = engine
 
     def list_volumes(self) -> list[ListedVolume]:
-        return [_parse_volume(one) for one in _call(self._engine.list_volumes)]
+        return [_parse_volume(one) for one in _call_on_event_loop(self._engine.list_volumes)]
 
     def find_volume(self, volume: str) -> ListedVolume | None:
-        found = _call(lambda: self._engine.inspect_volume(volume))
+        found = _call_on_event_loop(lambda: self._engine.inspect_volume(volume))
         return None if found is None else _parse_volume(found)
 
     def create_volume(self, volume: str, labels: Mapping[str, str]) -> ListedVolume:
-        return _parse_volume(_call(lambda: self._engine.create_volume(volume, labels)))
+        return _parse_volume(_call_on_event_loop(lambda: self._engine.create_volume(volume, labels)))
 
     def remove_volume(self, volume: str) -> None:
         async def remove() -> None:
             try:
                 await self._engine.remove_volume(volume)
-            except NoEngine:
+            except EngineUnavailable:
                 raise
             except EngineError:
                 pass  # a container refers to it
 
-        _call(remove)
+        _call_on_event_loop(remove)
 
     def list_users(self, volume: str) -> list[str]:
-        return _call(lambda: self._engine.volume_users(volume))
+        return _call_on_event_loop(lambda: self._engine.list_volume_users(volume))
 
 
-def _call(request: Callable[[], Awaitable[T]]) -> T:
+def _call_on_event_loop(request: Callable[[], Awaitable[T]]) -> T:
     try:
         return trio.from_thread.run(request)
     except EngineError as error:
@@ -76,4 +77,4 @@ def _call(request: Callable[[], Awaitable[T]]) -> T:
 def _parse_volume(volume: Mapping[str, Any]) -> ListedVolume:
     name = str(volume["Name"])
     is_anonymous = _ANONYMOUS_LABEL in (volume.get("Labels") or {}) or bool(_ANONYMOUS_NAME.fullmatch(name))
-    return ListedVolume(name, Path(volume["Mountpoint"]) if is_plain(volume) else None, is_anonymous)
+    return ListedVolume(name, Path(volume["Mountpoint"]) if is_plain_volume(volume) else None, is_anonymous)

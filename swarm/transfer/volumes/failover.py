@@ -1,28 +1,26 @@
-"""The orders of a failover: put replicas in place of their volumes, and set aside the data of a node that has come back."""
+"""The node's part of a failover: activate replicas, and quarantine the outdated data of a node that has returned."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 from swarm.ports.storage import volume_procedures as procedures
 from swarm.transfer.engine import LocalEngine
+from swarm.transfer.messages import ActivateReplicas, Done, QuarantineVolume, VolumeQuarantined
 from swarm.transfer.volumes.access import EngineVolumes
 
 
-class Recovery:
-    """Carries them out on this machine's volumes. Both methods raise `VolumeError` or `OSError`."""
+class VolumeFailover:
+    """Handles failover requests on this machine's volumes. Both methods raise `VolumeError` or `OSError`."""
 
     def __init__(self, engine: LocalEngine) -> None:
         self._volumes = EngineVolumes(engine)
 
-    async def use(self, order: Mapping[str, Any]) -> dict[str, Any]:
+    async def activate_replicas(self, request: ActivateReplicas) -> Done:
         """Make the replicas of one snapshot the mounted paths of their volumes."""
-        arguments = order["volumes"], order["moment"], order["date"], order.get("successors", ())
+        arguments = request.volumes, request.snapshot, request.date, request.successors
         await self._volumes.run(lambda storage: procedures.use_replicas(storage, *arguments))
-        return {}
+        return Done()
 
-    async def set_aside(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        """Move a volume's data to another volume, and return the name of that one."""
-        arguments = order["volume"], order["name"], order.get("token", "")
-        return {"name": await self._volumes.run(lambda storage: procedures.set_aside(storage, *arguments))}
+    async def quarantine(self, request: QuarantineVolume) -> VolumeQuarantined:
+        """Move a volume's data to another volume, and return that volume's name."""
+        arguments = request.volume, request.name, request.generation_token
+        return VolumeQuarantined(await self._volumes.run(lambda storage: procedures.set_aside(storage, *arguments)))

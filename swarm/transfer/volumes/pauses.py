@@ -16,18 +16,18 @@ from typing import NoReturn, Protocol
 import trio
 from attrs import define, frozen
 
+from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.ports.storage import kept_copies
 from swarm.runtime.scope import to_the_end
-from swarm.transfer.engine import EngineError, NoEngine
 
 log = logging.getLogger("swarm.volumes")
 
-CHECK_S = 5.0
-"""Interval of the attempts to end a pause that is still in the record."""
+UNPAUSE_RETRY_S = 5.0
+"""The interval between attempts to unpause containers that are still in the record."""
 LATE_PAUSE_S = 60.0
-"""For how long a pause call that got no answer may still take effect."""
+"""How long after an unanswered pause call the engine may still carry it out."""
 _NOT_PAUSED = ("not paused", "not running", "no such container")
-"""Parts of the engine's refusals to unpause a container that does not need it."""
+"""Substrings of the engine's errors that mean that a container does not need to be unpaused."""
 
 
 class PausingEngine(Protocol):
@@ -35,7 +35,7 @@ class PausingEngine(Protocol):
 
     async def pause(self, container: str) -> None: ...
 
-    async def go_on(self, container: str) -> None: ...
+    async def unpause(self, container: str) -> None: ...
 
 
 class PauseRecord(Protocol):
@@ -60,11 +60,11 @@ class PauseFile:
 
 
 @define
-class Pause:
-    """One pause. Its fields are final once it has ended."""
+class PauseOutcome:
+    """The outcome of one pause. Its fields are set when the pause ends."""
 
-    seconds: float = 0.0
-    has_held: bool = False
+    duration_s: float = 0.0
+    was_uninterrupted: bool = False
     """Whether every container was still paused at the end. If not, one may have written during the snapshot."""
 
 
@@ -81,24 +81,24 @@ class ContainerPauses:
     async def run(self) -> NoReturn:
         """Periodically unpause containers left paused by a killed transfer process or by a pause call that timed out."""
         while True:
-            async with self.take_turn():
+            async with self.lock():
                 pass
-            await trio.sleep(CHECK_S)
+            await trio.sleep(UNPAUSE_RETRY_S)
 
     @asynccontextmanager
-    async def take_turn(self) -> AsyncIterator[None]:
+    async def lock(self) -> AsyncIterator[None]:
         """Exclude other pauses during the block, and first try to end any earlier one."""
         async with self._lock:
             await self._unpause_recorded()
             yield
 
     @asynccontextmanager
-    async def pause(self, containers: Sequence[str]) -> AsyncIterator[Pause]:
-        """Keep the containers paused during the block, which must be inside `take_turn`. Raises `EngineError`."""
-        pause, began = Pause(), trio.current_time()
+    async def pause(self, containers: Sequence[str]) -> AsyncIterator[PauseOutcome]:
+        """Keep the containers paused during the block, which must be inside `lock`. Raises `EngineError`."""
+        pause, started_at = PauseOutcome(), trio.current_time()
 
         async def unpause() -> None:
-            pause.has_held = {*containers} <= {*await self._unpause_recorded()}
+            pause.was_uninterrupted = {*containers} <= {*await self._unpause_recorded()}
 
         try:
             for container in containers:
@@ -106,7 +106,7 @@ class ContainerPauses:
             yield pause
         finally:
             await to_the_end(unpause)
-            pause.seconds = trio.current_time() - began
+            pause.duration_s = trio.current_time() - started_at
 
     async def _pause_one(self, container: str) -> None:
         recorded = self._record.read()
@@ -118,25 +118,25 @@ class ContainerPauses:
             del self._unanswered[container]
 
         try:
-            # If a daemon that stops abandoned the call, the unpause could overtake it.
+            # Shielded: if a shutdown cancelled this call, the unpause could reach the engine before the pause.
             await to_the_end(call)
         except EngineError as error:
             if "already paused" in str(error) and container not in recorded:
                 del self._unanswered[container]
-                self._record.write(recorded)  # somebody else's pause is not ours to end
+                self._record.write(recorded)  # somebody else paused it, so this process must not unpause it
             raise
         if container in self._unanswered:
-            raise NoEngine(f"the engine did not pause container {container} in time")
+            raise EngineUnavailable(f"the engine did not pause container {container} in time")
 
     async def _unpause_recorded(self) -> list[str]:
         """Unpause the recorded containers and return those that were paused. Any that may still be paused stay recorded."""
         unpaused, remaining = list[str](), list[str]()
         for container in self._record.read():
             try:
-                await self._engine.go_on(container)
+                await self._engine.unpause(container)
                 unpaused.append(container)
             except EngineError as error:
-                if isinstance(error, NoEngine) or not any(text in str(error).lower() for text in _NOT_PAUSED):
+                if isinstance(error, EngineUnavailable) or not any(text in str(error).lower() for text in _NOT_PAUSED):
                     log.warning("cannot unpause container %s: %s", container, error)
                     remaining.append(container)
                 elif trio.current_time() < self._unanswered.get(container, -math.inf):

@@ -1,15 +1,16 @@
-"""Makes copies of volumes on another node, each of one moment: `GET /copies/TICKET?volume=NAME&have=N` over mutual TLS.
+"""Replicates a snapshot of a group of volumes to another node: `GET /copies/TOKEN?...` over mutual TLS.
 
-    ?origins=1             by volume, what tells it from another one of its name; refused if one is missing, or is not
-                           the primary of the order's generation
-    ?volume=NAME&manifest=1
-                           a POST that tells the source which files the target has: see `resync.py`
-    ?volume=NAME&have=N    a pass, as `ports/storage/tree_copy.py` writes it, while programs write; `room` as in `volume_data.py`
-    ?hold=1                pauses the containers, keeps what has changed in all of the volumes, and lets the containers go on
-    ?volume=NAME&held=1    what was kept
+The target drives a round with these requests, in this order:
 
-All volumes of a service are one copy. No container waits for the network: a pause lasts as long as this node needs to read what
-has changed since the last pass. Containers that a killed process left paused go on when the next one starts.
+    ?origins=1                 Returns each volume's origin, an ID that changes if the volume is deleted and recreated. Refused
+                               if a volume is missing, or is not the primary of the requested generation.
+    ?volume=NAME&manifest=1    A POST that tells the source which files the target has, if it does not know: see `resync.py`.
+    ?volume=NAME&have=N        Returns a pass (see `passes.py`) while the containers keep running.
+    ?hold=1                    Takes the snapshot: pauses the containers, saves the remaining changes locally, and unpauses.
+    ?volume=NAME&held=1        Returns the saved changes as the last pass.
+
+All volumes of a service are in one snapshot, so they are consistent with each other. A pause never waits for the network: it
+lasts only as long as the source needs to read what has changed since the previous pass.
 """
 
 from __future__ import annotations
@@ -21,13 +22,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
+import cattrs
 import trio
-from attrs import define, evolve, field
+from attrs import asdict, define, evolve, field, frozen
 
 from swarm.http.client import read
+from swarm.http.docker_client import EngineError
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.model.volume_markers import Generation
-from swarm.plan.volumes.node_rules import decode_generation, format_day
+from swarm.plan.volumes.node_rules import format_day
 from swarm.ports import threads
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
@@ -39,153 +42,176 @@ from swarm.ports.storage.tree_manifest import punch_holes
 from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.tree_room import room_of
 from swarm.ports.storage.volume_storage import VolumeStorage
-from swarm.transfer.client import PAUSED
-from swarm.transfer.engine import EngineError, LocalEngine, message_of
-from swarm.transfer.images.blob_exchange import Dial
+from swarm.transfer.engine import LocalEngine
+from swarm.transfer.messages import Done, ReceiveSnapshot, ReplicaReceived, SendSnapshot
+from swarm.transfer.peers import DialPeer
+from swarm.transfer.state_files import PAUSED_FILE
+from swarm.transfer.volumes import passes
 from swarm.transfer.volumes.access import EngineVolumes
-from swarm.transfer.volumes.migration import (
-    REFUSED,
-    DiskFull,
-    NotOrdered,
-    asked,
-    confirm_generation,
-    no_room,
-    place_of,
-    receive,
-    room_query,
-    source_of,
-    within_room,
-)
+from swarm.transfer.volumes.execution import UnknownTransferToken
 from swarm.transfer.volumes.pauses import ContainerPauses, PauseFile
-from swarm.transfer.volumes.resync import accept_manifest, iterate_in_thread, needs_manifest, send_manifest
+from swarm.transfer.volumes.resync import accept_manifest, needs_manifest, send_manifest
 from swarm.wire.addresses import split_address
 
-PREFIX = "/copies/"
+REPLICATION_PATH = "/copies/"
 PAUSE_S_MAX = 10.0
-"""A copy that would stop the containers for longer is given up."""
+"""A round that would pause the containers for longer is abandoned."""
 LONG_PAUSE_S = 2.0
-"""A round that fails after such a pause is given up too."""
+"""A round that fails after a pause of at least this length is abandoned too, because each retry would repeat the pause."""
 PROBE_INTERVAL_S_MAX = 60.0
 """A round does not wait for a health check whose interval is longer."""
 PROBE_WAIT_S_MAX = 75.0
-"""The longest wait for health probes. It must stay below the target's timeout, `volume_data.SILENCE_S`."""
+"""The longest wait for health probes. It must stay below the target's timeout, `passes.READ_TIMEOUT_S`."""
 PROBE_POLL_S = 1.0
-GIVEN_UP_STATUS = 422
-NOT_ORDERED = "no copy of these volumes is made now"
-"""The refusal of an unknown ticket. Targets recognize it by its text, which earlier releases send too."""
-SHORT_S = 1.0
-"""Passes are repeated until one takes no longer, so that little is left for the pause."""
+PAUSE_TOO_LONG_STATUS = 422
+UNKNOWN_TOKEN_TEXT = "no copy of these volumes is made now"
+"""The refusal of an unknown transfer token. Targets of all releases match this text, so it must not change."""
 PASSES_MAX = 4
 ORIGIN_BYTES = 8
-FROM_COPY = "to start from the last copy, switch that node off and run `swarm node fence` with its name"
+FAILOVER_ADVICE = (
+    "to start from the last replica, switch off the volume's node and run `swarm node fence` with its name"
+)
+
+
+@frozen
+class _SourceStatus:
+    """The JSON response to `origins=1` and `hold=1`. The field names are released. Each mapping is by volume name."""
+
+    paused_s: float = 0.0
+    origins: dict[str, str] = field(factory=dict)
+    tokens: dict[str, str] = field(factory=dict)
+    """The generation tokens that the source has verified. Earlier releases omit them."""
+    bases: dict[str, int] = field(factory=dict)
+    """The number of the pass that the source believes the target has. Earlier releases omit them."""
 
 
 @define
-class Given:
-    """What another node may get: volumes that are used together."""
+class _OutgoingSnapshot:
+    """A group of volumes that this node serves for one round. Each mapping is by volume name."""
 
     senders: dict[str, Sender]
-    generations: dict[str, Generation | None]
-    held: dict[str, Held] = field(factory=dict)
+    generations: dict[str, Generation | None] = field(factory=dict)
+    saved_changes: dict[str, Held] = field(factory=dict)
+    """The changes that were read during the pause and have not been sent yet."""
 
 
-class MomentCopies:
-    """Both sides."""
+@frozen
+class _CompletedRound:
+    """A round whose replicas this node has stored."""
 
-    def __init__(self, engine: LocalEngine, dial: Dial, folder: Path) -> None:
+    token: str
+    snapshot_at: float
+    """On trio's clock."""
+    paused_s: float
+
+    def build_result(self) -> ReplicaReceived:
+        return ReplicaReceived(trio.current_time() - self.snapshot_at, self.paused_s)
+
+
+class VolumeReplication:
+    """Both the source's and the target's side of replication rounds."""
+
+    def __init__(self, engine: LocalEngine, dial: DialPeer, directory: Path) -> None:
         self._engine = engine
         self._volumes = EngineVolumes(engine)
         self._dial = dial
-        self._folder = folder
-        self._record = folder / PAUSED
-        self._given: dict[str, Given] = {}
-        """By ticket. One for each target, which the next ticket replaces."""
-        self._obstacles: dict[str, tuple[str, str]] = {}
-        """By the first volume: a ticket, and why this node cannot give for it. The other node tells the managers."""
+        self._directory = directory
+        self._paused_file = directory / PAUSED_FILE
+        self._outgoing: dict[str, _OutgoingSnapshot] = {}
+        """By transfer token."""
+        self._send_errors: dict[str, tuple[str, str]] = {}
+        """Maps a group's first volume to a transfer token and the reason why it cannot be served. The target reports it."""
         self._senders: dict[tuple[str, str], Sender] = {}
-        """By target and volume: they know what the target has."""
-        self._taken: dict[str, tuple[str, Receiver]] = {}
-        """By volume: the ticket, and what has come."""
-        self._whole: dict[str, tuple[str, float, float]] = {}
-        """By the first volume: the last ticket whose copy is whole, when the data were so, and the pause."""
-        self._busy = trio.CapacityLimiter(2)
-        self._pauses = ContainerPauses(engine, PauseFile(self._record))
+        """By target node and volume. They outlive a round, because they know what the target already has."""
+        self._incoming: dict[str, tuple[str, Receiver]] = {}
+        """Maps a volume to the transfer token and the receiver of its latest round."""
+        self._completed: dict[str, _CompletedRound] = {}
+        """Maps a group's first volume to its last completed round."""
+        self._disk_threads = trio.CapacityLimiter(2)
+        self._pauses = ContainerPauses(engine, PauseFile(self._paused_file))
 
     @property
     def has_work(self) -> bool:
-        """Whether containers are paused, or the next copy can be short: only this process knows what the last one had."""
-        return bool(self._senders or self._taken) or disk.is_file(str(self._record))
+        """Whether containers are paused, or this process holds the state that makes the next round incremental."""
+        return bool(self._senders or self._incoming) or disk.is_file(str(self._paused_file))
 
-    # --- giving ----------------------------------------------------------------------------------------------------
-    async def give(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        """Let the holder of the ticket get the volumes. Earlier tickets for one of them end."""
-        ticket, names = order["ticket"], order["volumes"]
-        if ticket not in self._given:
+    async def run(self) -> None:
+        """Keep unpausing any containers that a killed process or an unanswered call has left paused."""
+        await self._pauses.run()
+
+    # --- sending ---------------------------------------------------------------------------------------------------
+    async def send(self, request: SendSnapshot) -> Done:
+        """Start serving a round to the node that presents the transfer token. Earlier tokens for these volumes are revoked."""
+        token, names = request.token, request.volumes
+        if token not in self._outgoing:
             try:
-                places = {name: await self._source(name) for name in names}
+                directories = {name: await self._find_source_directory(name) for name in names}
             except (CopyBroken, EngineError) as error:
-                self._obstacles[min(names)] = ticket, str(error)
+                self._send_errors[min(names)] = token, str(error)
                 raise
-            self._obstacles.pop(min(names), None)
-            for other in [other for other, given in self._given.items() if given.senders.keys() & {*names}]:
-                kept_copies.forget(self._given.pop(other).held.values())
+            self._send_errors.pop(min(names), None)
+            for revoked in [other for other, outgoing in self._outgoing.items() if outgoing.senders.keys() & {*names}]:
+                kept_copies.forget(self._outgoing.pop(revoked).saved_changes.values())
             senders = {}
-            for name, place in places.items():
-                known = self._senders.get((order["target"], name))
-                senders[name] = known if known is not None and known.root == place else Sender(place)
-                self._senders[order["target"], name] = senders[name]
-            self._given[ticket] = Given(senders, {})
-        ordered = _map_generations(order)
-        self._given[ticket].generations = {name: decode_generation(ordered.get(name)) for name in names}
-        return {}
+            for name, directory in directories.items():
+                previous = self._senders.get((request.target, name))
+                senders[name] = previous if previous is not None and previous.root == directory else Sender(directory)
+                self._senders[request.target, name] = senders[name]
+            self._outgoing[token] = _OutgoingSnapshot(senders)
+        self._outgoing[token].generations = {name: request.generations.get(name) for name in names}
+        return Done()
 
-    async def answer(self, request: HttpRequest) -> Answer:
-        """Answer another node."""
-        ticket = request.path.removeprefix(PREFIX)
-        given = self._given.get(ticket)
-        if given is None:
-            return Refusal(403, dict(self._obstacles.values()).get(ticket, NOT_ORDERED))
+    async def handle_http(self, request: HttpRequest) -> Answer:
+        """Answer one of the target's requests, which the module's docstring lists."""
+        token = request.path.removeprefix(REPLICATION_PATH)
+        outgoing = self._outgoing.get(token)
+        if outgoing is None:
+            return Refusal(403, dict(self._send_errors.values()).get(token, UNKNOWN_TOKEN_TEXT))
         if request.value("hold") or request.value("origins"):
-            try:
-                if request.value("origins"):
-                    await self._wait_for_probes(given)
-                paused_s = await self._hold(given) if request.value("hold") else 0.0
-                # After the pause, since a volume without containers may be deleted while it is read.
-                origins = await self._origins(given)
-                tokens = {name: one.token for name, one in given.generations.items() if one is not None}
-                bases = {name: sender.base for name, sender in given.senders.items()}
-                return json_response({"paused_s": paused_s, "origins": origins, "tokens": tokens, "bases": bases})
-            except (CopyBroken, EngineError, OSError) as error:
-                kept_copies.forget(given.held.values())
-                given.held = {}
-                return Refusal(GIVEN_UP_STATUS if isinstance(error, PauseTooLong) else 409, str(error))
+            return await self._handle_group_request(request, outgoing)
         name = request.value("volume")
-        if name not in given.senders:
-            return Refusal(404, f"volume {name} is not copied")
+        sender = outgoing.senders.get(name)
+        if sender is None:
+            return Refusal(404, f"volume {name} is not part of this replication round")
         if request.value("manifest"):
-            return await accept_manifest(request, given.senders[name], self._busy)
+            return await accept_manifest(request, sender, self._disk_threads)
         if not request.value("held"):
-            parts = given.senders[name].parts(int(request.value("have", "0")))
-            return Response(200, (), iterate_in_thread(within_room(request, given.senders[name], parts), self._busy))
-        held = given.held.pop(name, None)
-        if held is None:
-            return Refusal(409, "it was not kept")
-        return Response(200, (), iterate_in_thread(held.parts(), self._busy))
+            parts = passes.enforce_space_limit(request, sender, sender.parts(int(request.value("have", "0"))))
+            return Response(200, (), passes.iterate_in_thread(parts, self._disk_threads))
+        changes = outgoing.saved_changes.pop(name, None)
+        if changes is None:
+            return Refusal(409, f"the source has no snapshot of volume {name}")
+        return Response(200, (), passes.iterate_in_thread(changes.parts(), self._disk_threads))
 
-    async def _source(self, name: str) -> Path:
+    async def _handle_group_request(self, request: HttpRequest, outgoing: _OutgoingSnapshot) -> Answer:
+        try:
+            if request.value("origins"):
+                await self._wait_for_probes(outgoing)
+            paused_s = await self._take_snapshot(outgoing) if request.value("hold") else 0.0
+            # Verify after the snapshot, because a volume without containers can be deleted while it is being read.
+            origins = await self._verify_volumes(outgoing)
+        except (CopyBroken, EngineError, OSError) as error:
+            kept_copies.forget(outgoing.saved_changes.values())
+            outgoing.saved_changes = {}
+            return Refusal(PAUSE_TOO_LONG_STATUS if isinstance(error, PauseTooLong) else 409, str(error))
+        tokens = {name: one.token for name, one in outgoing.generations.items() if one is not None}
+        bases = {name: sender.base for name, sender in outgoing.senders.items()}
+        return json_response(asdict(_SourceStatus(paused_s, origins, tokens, bases)))
+
+    async def _find_source_directory(self, name: str) -> Path:
         advice = f"restore it there, or name the node that has it with `swarm volume update {name} --home NODE`"
-        return await source_of(self._engine, name, f"{advice}; or, {FROM_COPY}")
+        return await passes.find_source_directory(self._engine, name, f"{advice}; or, {FAILOVER_ADVICE}")
 
-    async def _origins(self, given: Given) -> dict[str, str]:
-        """Verify that each volume is the primary that the order names, and return their origins."""
-        fresh, origins = SystemEntropy().bytes(ORIGIN_BYTES).hex(), dict[str, str]()
-        for name, generation in given.generations.items():
-            place = await self._source(name)
+    async def _verify_volumes(self, outgoing: _OutgoingSnapshot) -> dict[str, str]:
+        """Verify that each volume is the primary of its requested generation, and return the volumes' origins."""
+        new_origin, origins = SystemEntropy().bytes(ORIGIN_BYTES).hex(), dict[str, str]()
+        for name, generation in outgoing.generations.items():
+            directory = await self._find_source_directory(name)
             await self._volumes.run(partial(procedures.check_source, volume=name, generation=generation))
-            origins[name] = await threads.run_sync(kept_copies.origin, place, fresh)
+            origins[name] = await threads.run_sync(kept_copies.origin, directory, new_origin)
         return origins
 
-    async def _wait_for_probes(self, given: Given) -> None:
+    async def _wait_for_probes(self, outgoing: _OutgoingSnapshot) -> None:
         """Wait until the containers have passed a health probe since their start or their last pause.
 
         The engine restarts its probe timer at each unpause. If rounds were more frequent than probes, no probe would ever run: a
@@ -193,119 +219,125 @@ class MomentCopies:
         that what is written meanwhile does not lengthen the pause.
         """
         with trio.move_on_after(PROBE_WAIT_S_MAX):
-            for user in await self._users(given):
-                while _awaits_probe(await self._engine.inspect_container(user)):  # noqa: ASYNC110
+            for container in await self._list_containers(outgoing):
+                while _awaits_probe(await self._engine.inspect_container(container)):  # noqa: ASYNC110
                     await trio.sleep(PROBE_POLL_S)
 
-    async def _hold(self, given: Given) -> float:
-        """Take a snapshot of what has changed, and return the seconds for which containers were paused."""
-        async with self._pauses.take_turn():
-            users, began = await self._users(given), trio.current_time()
+    async def _take_snapshot(self, outgoing: _OutgoingSnapshot) -> float:
+        """Save the remaining changes of all volumes, and return for how many seconds the containers were paused."""
+        async with self._pauses.lock():
+            containers, started_at = await self._list_containers(outgoing), trio.current_time()
             try:
-                held, paused_s = await self._hold_while_paused(given, users)
+                changes, paused_s = await self._save_changes_while_paused(outgoing, containers)
             except (CopyBroken, EngineError, OSError) as error:
-                if users and trio.current_time() - began >= LONG_PAUSE_S:
+                if containers and trio.current_time() - started_at >= LONG_PAUSE_S:
                     raise PauseTooLong(str(error)) from None
                 raise
-        kept_copies.forget(given.held.values())
-        given.held = dict(zip(given.senders, held, strict=True))
-        return round(paused_s, 3) if users else 0.0
+        kept_copies.forget(outgoing.saved_changes.values())
+        outgoing.saved_changes = dict(zip(outgoing.senders, changes, strict=True))
+        return round(paused_s, 3) if containers else 0.0
 
-    async def _hold_while_paused(self, given: Given, users: list[str]) -> tuple[list[Held], float]:
-        async with self._pauses.pause(users) as pause:
-            held = await threads.run_sync(kept_copies.hold, given.senders.values(), self._folder, PAUSE_S_MAX)
-        if not pause.has_held or await self._users(given) != users:
-            kept_copies.forget(held)
-            raise CopyBroken("a container started or stopped while the copy was made")
-        return held, pause.seconds
+    async def _save_changes_while_paused(
+        self, outgoing: _OutgoingSnapshot, containers: list[str]
+    ) -> tuple[list[Held], float]:
+        async with self._pauses.pause(containers) as pause:
+            changes = await threads.run_sync(kept_copies.hold, outgoing.senders.values(), self._directory, PAUSE_S_MAX)
+        # The engine unpauses a container in order to stop it, and a new container was never paused. Either may have written.
+        if not pause.was_uninterrupted or await self._list_containers(outgoing) != containers:
+            kept_copies.forget(changes)
+            raise CopyBroken("a container started or stopped during the snapshot")
+        return changes, pause.duration_s
 
-    async def _users(self, given: Given) -> list[str]:
-        """The running containers with one of the volumes."""
-        return sorted({user for name in given.senders for user in await self._engine.volume_users(name)})
+    async def _list_containers(self, outgoing: _OutgoingSnapshot) -> list[str]:
+        """Return the sorted names of the running containers that mount any of the volumes."""
+        return sorted({user for name in outgoing.senders for user in await self._engine.list_volume_users(name)})
 
-    async def run(self) -> None:
-        """End the pauses that an earlier process or an unanswered call has left."""
-        await self._pauses.run()
+    # --- receiving -------------------------------------------------------------------------------------------------
+    async def receive(self, request: ReceiveSnapshot) -> ReplicaReceived:
+        """Run one round, and store its snapshot as a new replica beside the base replica. Raises `CopyBroken`."""
+        names, token = sorted(request.volumes), request.token
+        completed = self._completed.get(names[0])
+        if completed is not None and completed.token == token and await self._has_replicas(names, token):
+            return completed.build_result()  # the request was repeated because its result was lost
 
-    # --- taking ----------------------------------------------------------------------------------------------------
-    async def take(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        """Make a copy, beside the one that `base` names. Returns its age, and for how long containers were paused."""
-        names, ticket = sorted(order["volumes"]), order["ticket"]
-        whole, held_at, paused_s = self._whole.get(names[0], (None, 0.0, 0.0))
-        if whole == ticket and await self._has_copies(names, ticket):
-            return {"age_s": trio.current_time() - held_at, "paused_s": paused_s}
-        host, _ = split_address(order["source"])
-        source = await self._ask(order, origins=1)
-        origins, ordered = source["origins"], _map_generations(order)
-        places = {name: await place_of(self._engine, name) for name in names}
+        # Check the source's volumes, and prepare the local ones.
+        host, _ = split_address(request.source)
+        status = await self._request_status(request, origins=1)
+        directories = {name: await passes.prepare_target_directory(self._engine, name) for name in names}
         rounds: dict[str, Round] = {}
-        for name, place in places.items():
-            generation = confirm_generation(ordered.get(name), source.get("tokens", {}).get(name))
-            rounds[name] = Round(generation, order["base"], keeps_generations=bool(ordered))
-            await self._check_origin(name, place, host, origins[name])
-        receivers = {name: await self._begin(name, place, order) for name, place in places.items()}
+        for name, directory in directories.items():
+            generation = passes.confirm_generation(request.generations.get(name), status.tokens.get(name))
+            rounds[name] = Round(generation, request.base, keeps_generations=bool(request.generations))
+            await self._check_origin(name, directory, host, status.origins[name])
+        receivers = {name: await self._open_receiver(name, path, request) for name, path in directories.items()}
+
+        # Catch up while the containers run, so that little is left for the pause.
         for name, receiver in receivers.items():
-            if await needs_manifest(receiver, source.get("bases", {}).get(name)):
-                await self._resync(order, name, receiver, rounds)
+            if await needs_manifest(receiver, status.bases.get(name)):
+                await self._resync(request, name, receiver, rounds)
         for _ in range(PASSES_MAX):
-            began = trio.current_time()
+            started_at = trio.current_time()
             for name, receiver in receivers.items():
-                await self._pass_making_room(order, name, receiver, rounds)
-            if trio.current_time() - began <= SHORT_S:
+                await self._receive_pass_freeing_space(request, name, receiver, rounds)
+            if trio.current_time() - started_at <= passes.SHORT_PASS_S:
                 break
-        held = await self._ask(order, hold=1)
-        held_at, now = trio.current_time(), SystemClock().now()
+
+        # Take the snapshot, receive its changes, and commit the replicas.
+        snapshot = await self._request_status(request, hold=1)
+        completed, now = _CompletedRound(token, trio.current_time(), snapshot.paused_s), SystemClock().now()
         try:
-            if held["origins"] != origins:
-                raise CopyBroken("a volume was deleted and made anew while the copy was made")
+            if snapshot.origins != status.origins:
+                raise CopyBroken("a volume was deleted and recreated during replication")
             for name, receiver in receivers.items():
-                await self._pass(order, receiver, volume=name, held=1)
-            for name, place in places.items():
+                await self._receive_pass(request, receiver, volume=name, held=1)
+            for name, path in directories.items():
                 round = evolve(rounds[name], date=format_day(now), snapshot_at=now)
-                await self._volumes.run(partial(kept_copies.finish, place, ticket, host, origins[name], round))
+                await self._volumes.run(partial(kept_copies.finish, path, token, host, status.origins[name], round))
         except (CopyBroken, OSError) as error:
-            if held["paused_s"] >= LONG_PAUSE_S:
+            if snapshot.paused_s >= LONG_PAUSE_S:
                 raise PauseTooLong(str(error)) from None
             raise
-        self._whole[names[0]] = ticket, held_at, held["paused_s"]
-        return {"age_s": trio.current_time() - held_at, "paused_s": held["paused_s"]}
+        self._completed[names[0]] = completed
+        return completed.build_result()
 
-    async def _check_origin(self, name: str, place: Path, host: str, origin: str) -> None:
-        """Protect replicas without a generation from a volume that was created again. The rotation protects the others."""
+    async def _check_origin(self, name: str, directory: Path, host: str, origin: str) -> None:
+        """Refuse to replace replicas without a generation by a recreated volume. The rotation protects all other replicas."""
         replicas = await self._volumes.run(partial(procedures.list_replicas, volume=name))
         is_unprotected = any(one.generation is None for one in replicas)
-        if is_unprotected and await threads.run_sync(kept_copies.is_of_another, place, host, origin):
+        if is_unprotected and await threads.run_sync(kept_copies.is_of_another, directory, host, origin):
             raise CopyBroken(
-                f"volume {name} was deleted on its node and made anew, so the last copy is kept; to go on with the new "
-                f"data, run `docker volume rm {name}` on the node with the copy; or, {FROM_COPY}"
+                f"volume {name} was deleted and recreated on its node, so the last replica is kept; to replicate the new "
+                f"data, run `docker volume rm {name}` on the node with the replica; or, {FAILOVER_ADVICE}"
             )
 
-    async def _has_copies(self, names: Sequence[str], snapshot: str) -> bool:
+    async def _has_replicas(self, names: Sequence[str], snapshot: str) -> bool:
         def check(storage: VolumeStorage) -> bool:
             return all(any(one.snapshot == snapshot for one in procedures.list_replicas(storage, it)) for it in names)
 
         return await self._volumes.run(check)
 
-    async def _begin(self, name: str, place: Path, order: Mapping[str, Any]) -> Receiver:
-        ticket, receiver = self._taken.get(name, ("", None))
-        if receiver is None or ticket != order["ticket"] or not disk.is_directory(str(receiver.root)):
-            part, is_based = await threads.run_sync(kept_copies.begin, place, order["base"])
-            number = receiver.number if receiver is not None and is_based and ticket == order["base"] else 0
-            receiver = Receiver(part, number)
-            self._taken[name] = order["ticket"], receiver
+    async def _open_receiver(self, name: str, directory: Path, request: ReceiveSnapshot) -> Receiver:
+        """Return the receiver of an earlier attempt at this round, or start a new partial replica."""
+        token, receiver = self._incoming.get(name, ("", None))
+        if receiver is None or token != request.token or not disk.is_directory(str(receiver.root)):
+            partial_replica, has_base = await threads.run_sync(kept_copies.begin, directory, request.base)
+            # The old pass number is valid only if the new replica starts from the files that the old receiver wrote.
+            number = receiver.number if receiver is not None and has_base and token == request.base else 0
+            receiver = Receiver(partial_replica, number)
+            self._incoming[name] = request.token, receiver
         return receiver
 
     async def _resync(
-        self, order: Mapping[str, Any], name: str, receiver: Receiver, rounds: Mapping[str, Round]
+        self, request: ReceiveSnapshot, name: str, receiver: Receiver, rounds: Mapping[str, Round]
     ) -> None:
-        """Bring files up to date that the source does not know of, without transferring the unchanged data."""
-        target = _target(order, {"volume": name, "manifest": 1})
-        await send_manifest(self._dial, order["source"], target, receiver, self._busy)
-        await self._pass_making_room(order, name, receiver, rounds)
+        """Update files that the source does not know about, without transferring the unchanged data."""
+        target = _build_target(request, {"volume": name, "manifest": 1})
+        await send_manifest(self._dial, request.source, target, receiver, self._disk_threads)
+        await self._receive_pass_freeing_space(request, name, receiver, rounds)
         await threads.run_sync(punch_holes, receiver.root)
 
-    async def _pass_making_room(
-        self, order: Mapping[str, Any], name: str, receiver: Receiver, rounds: Mapping[str, Round]
+    async def _receive_pass_freeing_space(
+        self, request: ReceiveSnapshot, name: str, receiver: Receiver, rounds: Mapping[str, Round]
     ) -> None:
         """Receive a pass. If it does not fit, delete the replicas that the end of the round would delete, and try again."""
 
@@ -318,44 +350,41 @@ class MomentCopies:
             ]
 
         try:
-            await self._pass_with_room(order, name, receiver)
-        except DiskFull:
+            await self._receive_pass_if_it_fits(request, name, receiver)
+        except passes.DiskFull:
             if not any(await self._volumes.run(free_space)):
                 raise
-            await self._pass_with_room(order, name, receiver)
+            await self._receive_pass_if_it_fits(request, name, receiver)
 
-    async def _pass_with_room(self, order: Mapping[str, Any], name: str, receiver: Receiver) -> None:
-        room = await threads.run_sync(room_of, receiver)
+    async def _receive_pass_if_it_fits(self, request: ReceiveSnapshot, name: str, receiver: Receiver) -> None:
+        space = await threads.run_sync(room_of, receiver)
+        limit = passes.build_space_query(space)
         try:
-            await self._pass(order, receiver, volume=name, have=receiver.number, **room_query(room))
-        except NoRoom as refused:
-            raise no_room(name, receiver, room, refused, "the copy goes on") from None
+            await self._receive_pass(request, receiver, volume=name, have=receiver.number, **limit)
+        except NoRoom as refusal:
+            raise passes.build_disk_full_error(name, receiver, space, refusal, "replication will continue") from None
 
-    async def _pass(self, order: Mapping[str, Any], receiver: Receiver, **query: object) -> None:
-        async with asked(self._dial, order["source"], _target(order, query)) as (answer, patience):
-            if answer.status != 200:
-                raise CopyBroken(message_of(await read(answer), REFUSED))
-            await receive(answer, receiver, patience, self._busy)
+    async def _receive_pass(self, request: ReceiveSnapshot, receiver: Receiver, **query: object) -> None:
+        async with passes.open_request(self._dial, request.source, _build_target(request, query)) as (
+            response,
+            timeout,
+        ):
+            if response.status != 200:
+                raise CopyBroken(await passes.read_error_message(response))
+            await passes.write_pass(response, receiver, timeout, self._disk_threads)
 
-    async def _ask(self, order: Mapping[str, Any], **query: object) -> dict[str, Any]:
-        async with asked(self._dial, order["source"], _target(order, query)) as (answer, _):
-            body = await read(answer)
-            if answer.status != 200:
-                text = message_of(body, REFUSED)
-                if text == NOT_ORDERED:
-                    raise NotOrdered(text)
-                raise PauseTooLong(text) if answer.status == GIVEN_UP_STATUS else CopyBroken(text)
-            found: dict[str, Any] = json.loads(body)
-            return found
-
-
-def _map_generations(order: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an order's encoded generations by volume; empty if the leader keeps none."""
-    return dict(zip(order["volumes"], order.get("generations", ()), strict=False))
+    async def _request_status(self, request: ReceiveSnapshot, **query: object) -> _SourceStatus:
+        async with passes.open_request(self._dial, request.source, _build_target(request, query)) as (response, _):
+            if response.status != 200:
+                text = await passes.read_error_message(response)
+                if text == UNKNOWN_TOKEN_TEXT:
+                    raise UnknownTransferToken(text)
+                raise PauseTooLong(text) if response.status == PAUSE_TOO_LONG_STATUS else CopyBroken(text)
+            return cattrs.structure(json.loads(await read(response)), _SourceStatus)
 
 
-def _target(order: Mapping[str, Any], query: Mapping[str, object]) -> str:
-    return f"{PREFIX}{order['ticket']}?{urlencode(query)}"
+def _build_target(request: ReceiveSnapshot, query: Mapping[str, object]) -> str:
+    return f"{REPLICATION_PATH}{request.token}?{urlencode(query)}"
 
 
 def _awaits_probe(container: Mapping[str, Any] | None) -> bool:

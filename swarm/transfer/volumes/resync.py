@@ -1,32 +1,30 @@
-"""Avoids a full copy when a source does not know what the target has: `POST /copies/TICKET?volume=NAME&manifest=1`.
+"""Avoids a full transfer when a source does not know which files the target has: `POST /copies/TOKEN?volume=NAME&manifest=1`.
 
 The request's body is the manifest of `ports/storage/tree_manifest.py`. Both bodies are streamed while files are read, so a large
-volume trips no silence timeout. This happens before the first pass of a round, while the containers run.
+volume trips no read timeout. This happens before the first pass of a round, while the containers run.
 
-    200  spaces while the source reads, then the pass number that now stands for the target's files
-    400  the manifest is unusable, and the next pass is a full copy
+    200  spaces while the source reads, then the pass number that now identifies the target's files
+    400  the manifest is unusable, and the next pass is a full transfer
 
-A source announces support with `bases` in its answer to `origins=1`. Earlier releases neither send nor read that key.
+A source announces support with `bases` in its response to `origins=1`. Earlier releases neither send nor read that key.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 import trio
 
-from swarm.http.client import read
 from swarm.http.values import Answer, HttpRequest, Refusal, Response
 from swarm.ports import threads
 from swarm.ports.storage import tree_files, tree_manifest
 from swarm.ports.storage.tree_copy import CopyBroken, Sender
 from swarm.ports.storage.tree_manifest import BadManifest, ManifestReader
 from swarm.ports.storage.tree_receiver import Receiver
-from swarm.transfer.engine import message_of
-from swarm.transfer.images.blob_exchange import Dial
-from swarm.transfer.volumes.migration import REFUSED, asked, extend_deadline
+from swarm.transfer.peers import DialPeer
+from swarm.transfer.volumes.passes import extend_deadline, iterate_in_thread, open_request, read_error_message
 
 log = logging.getLogger("swarm.volumes")
 
@@ -48,46 +46,40 @@ async def accept_manifest(request: HttpRequest, sender: Sender, limiter: trio.Ca
 
 
 async def needs_manifest(receiver: Receiver, source_base: int | None) -> bool:
-    """Return whether the target has files that the source does not know of. `source_base` is None for an earlier release."""
+    """Return whether the target has files that the source does not know about. `source_base` is None for an earlier release."""
     return source_base not in (None, receiver.number) and not await threads.run_sync(tree_files.is_empty, receiver.root)
 
 
 async def send_manifest(
-    dial: Dial, source: str, target: str, receiver: Receiver, limiter: trio.CapacityLimiter
+    dial: DialPeer, source: str, target: str, receiver: Receiver, limiter: trio.CapacityLimiter
 ) -> None:
-    """On the target, describe a receiver's files to the source, and adopt the pass number in the answer. Raises `CopyBroken`."""
+    """On the target, send the manifest of a receiver's files, and adopt the pass number in the response. Raises `CopyBroken`."""
     receiver.number = 0
     async with (
-        aclosing(_describe(receiver, limiter)) as manifest,
-        asked(dial, source, target, manifest) as (answer, deadline),
+        aclosing(_stream_manifest(receiver, limiter)) as manifest,
+        open_request(dial, source, target, manifest) as (response, timeout),
     ):
-        if answer.status != 200:
-            text = message_of(await read(answer), REFUSED)
-            if answer.status != BAD_MANIFEST_STATUS:
+        if response.status != 200:
+            text = await read_error_message(response)
+            if response.status != BAD_MANIFEST_STATUS:
                 raise CopyBroken(text)
-            log.warning("all data for %s is copied again: %s", receiver.root.parent, text)
+            log.warning("resending all data for %s: %s", receiver.root.parent, text)
             return
-        assert not isinstance(answer.body, bytes), "an answer from the network is read in parts"
+        assert not isinstance(response.body, bytes), "a response from the network is streamed"
         number = b""
-        async with aclosing(answer.body), aclosing(extend_deadline(answer.body, deadline)) as parts:
+        async with aclosing(response.body), aclosing(extend_deadline(response.body, timeout)) as parts:
             async for part in parts:
                 number = (number + part).lstrip()[: NUMBER_BYTES_MAX + 1]
     if not number.isdigit() or len(number) > NUMBER_BYTES_MAX:
-        raise CopyBroken("the other node did not finish comparing its data with the last copy")
+        raise CopyBroken("the other node did not finish comparing its data with the last replica")
     receiver.number = int(number)
 
 
-async def _describe(receiver: Receiver, limiter: trio.CapacityLimiter) -> AsyncGenerator[bytes, None]:
+async def _stream_manifest(receiver: Receiver, limiter: trio.CapacityLimiter) -> AsyncGenerator[bytes, None]:
     try:
         async with aclosing(iterate_in_thread(tree_manifest.describe(receiver.root), limiter)) as parts:
             async for part in parts:
                 yield part
     except OSError as error:
-        # The source rejects the incomplete manifest, so an unreadable replica leads to a full copy instead of endless retries.
-        log.warning("cannot read the last copy in %s: %s", receiver.root.parent, error)
-
-
-async def iterate_in_thread(parts: Iterator[bytes], limiter: trio.CapacityLimiter) -> AsyncGenerator[bytes, None]:
-    """Yield the parts of a blocking iterator, up to the first empty one."""
-    while part := await threads.run_sync(next, parts, b"", limiter=limiter):
-        yield part
+        # The source rejects the incomplete manifest, so an unreadable replica causes a full transfer, not endless retries.
+        log.warning("cannot read the last replica in %s: %s", receiver.root.parent, error)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import cast
 
 import pytest
 
@@ -11,28 +11,31 @@ from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeContext
 from swarm.actors.images.node_images import NodeImages
 from swarm.executors.base import TemporaryError
-from swarm.transfer.service import ImageMover
+from swarm.transfer import messages as transfer
+from swarm.transfer.messages import Failure, FailureKind
+from swarm.transfer.service import TransferService
 from swarm.wire.messages.images import ImageHolder, ImageHolders
 
 IMAGE = f"app:1@sha256:{'a' * 64}"
 
 
-def images(found: ImageHolders, kind: str, orders: list[dict[str, Any]] | None = None) -> NodeImages:
+def images(found: ImageHolders, kind: FailureKind, orders: list[transfer.FetchImage] | None = None) -> NodeImages:
     """Those of a node whose process cannot bring any."""
 
     async def ask_leader(to: str, request: object, *, timeout_s: float) -> ImageHolders:
         return found
 
-    async def ask(do: str, say: object = None, **order: Any) -> dict[str, Any]:
-        if do == "bring" and orders is not None:
-            orders.append(order)
-        held = {"images": [], "port": 4243, "is_full": False}
-        return held if do == "held" else {"error": "no node that has it accepts connections", "kind": kind}
+    async def ask(request: object, on_progress: object = None) -> object:
+        if not isinstance(request, transfer.FetchImage):
+            return transfer.ImageInventory((), 4243, "", False)
+        if orders is not None:
+            orders.append(request)
+        return Failure(kind, "no node that has it accepts connections")
 
     made = NodeImages(
         cast(NodeContext, SimpleNamespace()),
         cast(Managers, SimpleNamespace(ask_leader=ask_leader)),
-        cast(ImageMover, SimpleNamespace(ask=ask)),
+        cast(TransferService, SimpleNamespace(ask=ask)),
         lambda: None,
     )
     made._started.set()
@@ -41,23 +44,26 @@ def images(found: ImageHolders, kind: str, orders: list[dict[str, Any]] | None =
 
 async def test_an_image_that_was_just_deleted_on_its_only_node_is_nowhere() -> None:
     """The managers still list it there. The registry may have it."""
-    assert await images(ImageHolders((), "10.0.0.1", True), "unreachable").bring(IMAGE) is None
+    assert await images(ImageHolders((), "10.0.0.1", True), FailureKind.UNREACHABLE).bring(IMAGE) is None
 
 
 @pytest.mark.parametrize(
-    ("kind", "text"), [("unreachable", "10.0.0.2|node2"), ("room", "no room"), ("later", "waiting for image")]
+    ("kind", "text"),
+    [
+        (FailureKind.UNREACHABLE, "10.0.0.2|node2"),
+        (FailureKind.NO_SPACE, "no room"),
+        (FailureKind.TEMPORARY, "waiting for image"),
+    ],
 )
-async def test_why_an_image_does_not_come(kind: str, text: str) -> None:
+async def test_why_an_image_does_not_come(kind: FailureKind, text: str) -> None:
     holders = ImageHolders((ImageHolder("node2", "10.0.0.2:4243", True),), "10.0.0.1")
     with pytest.raises(TemporaryError, match=text):
         await images(holders, kind).bring(IMAGE)
 
 
 async def test_digest_under_another_name_is_recorded_under_its_offered_name() -> None:
-    orders: list[dict[str, Any]] = []
+    orders: list[transfer.FetchImage] = []
     holders = ImageHolders((ImageHolder("node2", "10.0.0.2:4243"),), "10.0.0.1", False, "blog-app:latest", False)
     with pytest.raises(TemporaryError):
-        await images(holders, "later", orders).bring(IMAGE)
-    assert [(order["image"], order["assigns_name"]) for order in orders] == [
-        (f"blog-app:latest@sha256:{'a' * 64}", False)
-    ]
+        await images(holders, FailureKind.TEMPORARY, orders).bring(IMAGE)
+    assert [(order.image, order.assigns_name) for order in orders] == [(f"blog-app:latest@sha256:{'a' * 64}", False)]

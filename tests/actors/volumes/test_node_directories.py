@@ -24,6 +24,7 @@ from swarm.ports.storage import volume_procedures as procedures
 from swarm.ports.storage.volume_disk import DiskVolumeStorage, FolderEngine
 from swarm.ports.storage.volume_storage import VolumeError, VolumeStorage
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.transfer.messages import Done, Failure, FailureKind
 from swarm.wire.messages import volume_moves as api
 
 T = TypeVar("T")
@@ -46,7 +47,7 @@ class Node(FolderEngine):
         self.heard: list[Any] = []
         self.refusal: ErrorCode | None = None
         self.admissions: list[api.Admission] = []
-        self.results: Callable[[], dict[str, Any]] = dict
+        self.results: Callable[[], object] = Done
         self.attempts = 0
         self.directories = NodeDirectories(self, cast("Any", self), cast("Any", SimpleNamespace(now=lambda: 0.0)))
         self.volumes = NodeVolumes(self, cast("Any", self), self.directories)
@@ -60,7 +61,7 @@ class Node(FolderEngine):
             raise VolumeError("the engine does not answer")
         return procedure(self.storage)
 
-    async def move(self, do: str, **order: Any) -> dict[str, Any]:
+    async def ask_transfer(self, request: object) -> Any:
         self.attempts += 1
         return self.results()
 
@@ -137,17 +138,17 @@ async def test_failed_promotion_is_retried_and_failed_deletion_is_not(node: Node
     assert "is a primary" in failure.error
 
 
-@pytest.mark.parametrize("kind", ["used", "early"])
+@pytest.mark.parametrize("kind", [FailureKind.VOLUME_IN_USE, FailureKind.UNKNOWN_TOKEN])
 async def test_expected_errors_are_retried_quietly_for_some_seconds(
-    kind: str, node: Node, autojump_clock: MockClock
+    kind: FailureKind, node: Node, autojump_clock: MockClock
 ) -> None:
-    node.results = lambda: {"error": "not yet", "kind": kind}
+    node.results = lambda: Failure(kind, "not yet")
     assert await node.listen(3, api.VolumeTasks(tasks=(LAST_PASS,))) == [] and node.attempts > 20
     assert await node.listen(10) == [api.ReportVolumeCopied("data", "t", MoveStep.LAST, "not yet")]
 
 
 async def test_round_that_was_given_up_is_not_retried(node: Node, autojump_clock: MockClock) -> None:
-    node.results = lambda: {"error": "too long", "kind": "given-up"}
+    node.results = lambda: Failure(FailureKind.PAUSE_TOO_LONG, "too long")
     order = api.CopyTask(("data",), "t", NodeId("w1"), source="w2:1")
     (report,) = await node.listen(300, api.VolumeTasks(copies=(order,)))
     assert report.is_given_up and report.error == "too long" and node.attempts == 1

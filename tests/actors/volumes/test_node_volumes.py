@@ -9,18 +9,19 @@ import trio
 import trio.testing
 
 from swarm.actors.volumes.node_volumes import NodeVolumes
+from swarm.transfer.messages import CleanUpMove, Done
 from swarm.wire.messages.volume_moves import ArrivalTask, VolumeTasks
 
 
 async def test_what_a_move_has_left_is_deleted_when_it_ends(nursery: trio.Nursery) -> None:
-    orders = list[tuple[str, str]]()
+    orders = list[object]()
 
-    async def move(do: str, volume: str) -> dict[str, Any]:
-        orders.append((do, volume))
-        return {}
+    async def ask_transfer(request: object) -> Done:
+        orders.append(request)
+        return Done()
 
-    volumes = NodeVolumes(cast("Any", SimpleNamespace(move=move)), cast("Any", None))
-    for names, expected in ((("data", "log"), []), (("log",), [("end-move", "data")])):
+    volumes = NodeVolumes(cast("Any", SimpleNamespace(ask_transfer=ask_transfer)), cast("Any", None))
+    for names, expected in ((("data", "log"), []), (("log",), [CleanUpMove("data")])):
         volumes._begin(VolumeTasks(arrivals=tuple(map(ArrivalTask, names))), nursery)
         await trio.testing.wait_all_tasks_blocked()
         assert orders == expected

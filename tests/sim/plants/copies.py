@@ -19,7 +19,8 @@ from swarm.plan.volumes import failover, reconcile
 from swarm.plan.volumes.replication_planner import CopiesPlanner
 from swarm.ports.storage import volume_procedures as procedures
 from swarm.ports.storage.kept_copies import PauseTooLong
-from swarm.transfer.volumes import migration as volume_data
+from swarm.transfer.messages import FailureKind
+from swarm.transfer.volumes import execution
 from swarm.transfer.volumes.pauses import ContainerPauses
 from tests.sim.plants.volumes import Patch, everywhere
 
@@ -121,12 +122,12 @@ def stop_leaves_a_container_paused() -> list[Patch]:
 
 def long_pause_is_retried() -> list[Patch]:
     """A round whose pause was too long is retried like any other failure."""
-    return [(volume_data._ERROR_KINDS, PauseTooLong, "later")]
+    return [(execution.FAILURE_KINDS, PauseTooLong, FailureKind.TEMPORARY)]
 
 
 def early_target_reports_an_error() -> list[Patch]:
     """A target that asks before the source has its order tells operators about it."""
-    return [(node_volumes.QUIET_S, "early", 0.0)]
+    return [(node_volumes.QUIET_S, FailureKind.UNKNOWN_TOKEN, 0.0)]
 
 
 PLANTS: dict[Callable[[], list[Patch]], str] = {

@@ -23,7 +23,9 @@ import trio
 
 from swarm.ca.identity import PeerRole
 from swarm.ports.network.free_ports import free_port
+from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
+from tests.transfer.outcomes import expect_success, is_failure
 from tests.wire.certs import TestCluster
 
 LARGE_LAYERS = 4
@@ -125,11 +127,11 @@ def through_registry(source: str, target: str, place: str, tag: str, watch: Watc
 
 
 async def through_nodes(nodes: Sequence[TransferProcess], ports: Sequence[int], tag: str, watch: Watch) -> None:
-    image = (await nodes[0].ask("offer", image=f"{NAME}:{tag}"))["image"]
+    image = expect_success(await nodes[0].ask(transfer.ShareImage(f"{NAME}:{tag}")))
     watch.tell(f"{tag} push")
-    order = {"holders": [f"127.0.0.1:{ports[0]}"], "me": f"127.0.0.1:{ports[1]}"}
-    result = await nodes[1].ask("bring", image=f"{image['name']}@{image['digest']}", **order)
-    assert "error" not in result, result
+    holder, own_address = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[1]}"
+    result = await nodes[1].ask(transfer.FetchImage(f"{image.name}@{image.digest}", (holder,), own_address))
+    assert not is_failure(result), result
     watch.tell(f"{tag} pull")
 
 

@@ -18,14 +18,14 @@ from swarm.http.server import Server
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.storage.blobs import SPARE_BYTES, Blob, Blobs, NoRoom
 from swarm.transfer.images import blob_exchange as peers
-from swarm.transfer.images.blob_exchange import Peers, Unreachable, Wanted
+from swarm.transfer.images.blob_exchange import BlobExchange, BlobSources, HoldersUnreachable
 
 LAYER = bytes(range(256)) * 8192  # 2 MB: eight parts
 
 
 @pytest.fixture(autouse=True)
 def _every_layer_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peers, "SMALL_BYTES", 0)
+    monkeypatch.setattr(peers, "SMALL_BLOB_BYTES", 0)
 
 
 def digest_of(data: bytes) -> str:
@@ -37,20 +37,20 @@ class Nodes:
 
     def __init__(self, folder: Path, nursery: trio.Nursery, seed: str) -> None:
         self.folder, self.nursery, self.entropy = folder, nursery, SeededEntropy(seed)
-        self.nodes: dict[str, Peers] = {}
+        self.nodes: dict[str, BlobExchange] = {}
         self.blobs: dict[str, Blobs] = {}
         self.gone: set[str] = set()
         """Nodes that accept no connections."""
         self.streams: dict[str, list[trio.abc.Stream]] = {}
         self.free = 1 << 40
 
-    def add(self, name: str) -> Peers:
+    def add(self, name: str) -> BlobExchange:
         blobs = self.blobs[name] = Blobs(self.folder / name.replace(":", "-"), lambda _: self.free)
 
         async def make_again(image: str, digest: str) -> bool:
             return False
 
-        self.nodes[name] = Peers(blobs, self.dial, self.entropy, make_again)
+        self.nodes[name] = BlobExchange(blobs, self.dial, self.entropy, make_again)
         return self.nodes[name]
 
     async def dial(self, name: str) -> trio.abc.Stream:
@@ -58,7 +58,7 @@ class Nodes:
             raise OSError("connection refused")
         ours, theirs = trio.testing.memory_stream_pair()
         self.streams.setdefault(name, []).append(theirs)
-        self.nursery.start_soon(Server(self.nodes[name].answer).take, theirs)
+        self.nursery.start_soon(Server(self.nodes[name].handle_http).take, theirs)
         return ours
 
     async def kill(self, name: str) -> None:
@@ -70,7 +70,7 @@ class Nodes:
     async def get(self, name: str, digest: str, holders: Sequence[str]) -> Blob:
         """Get a layer as an engine's pull does: again after a failure."""
         blob = self.blobs[name].new(digest)
-        await self.nodes[name].fill(blob, Wanted("sha256:image", holders, name))
+        await self.nodes[name].download(blob, BlobSources("sha256:image", holders, name))
         return blob
 
 
@@ -93,8 +93,8 @@ async def test_ten_nodes_at_once_get_a_layer_that_its_source_sends_once(
             for number in range(1, 11):
                 nursery.start_soon(them.get, f"{number}:1", layer.digest, ["0:1"])
         assert all(blobs.find(layer.digest).is_whole for blobs in them.blobs.values())  # type: ignore[union-attr]
-        assert them.nodes["0:1"].sent == len(LAYER)
-        assert max(node.sent for node in them.nodes.values()) <= 2 * len(LAYER)
+        assert them.nodes["0:1"].sent_bytes == len(LAYER)
+        assert max(node.sent_bytes for node in them.nodes.values()) <= 2 * len(LAYER)
 
 
 async def test_a_node_that_comes_later_gets_the_layer_from_one_that_has_it(
@@ -104,7 +104,7 @@ async def test_a_node_that_comes_later_gets_the_layer_from_one_that_has_it(
         layer = them.blobs["0:1"].add(LAYER)
         assert (await them.get("1:1", layer.digest, ["0:1"])).is_whole
         assert (await them.get("2:1", layer.digest, ["0:1"])).is_whole
-        assert [them.nodes[name].sent for name in ("0:1", "1:1")] == [len(LAYER)] * 2
+        assert [them.nodes[name].sent_bytes for name in ("0:1", "1:1")] == [len(LAYER)] * 2
 
 
 async def test_a_node_behind_address_translation_receives_and_delays_nobody(
@@ -155,7 +155,7 @@ async def test_a_transfer_goes_on_where_it_ended(tmp_path: Path, autojump_clock:
         half.begin(len(LAYER), 1)
         half.write(LAYER[: len(LAYER) // 2])
         assert (await them.get("1:1", layer.digest, ["0:1"])).is_whole
-        assert them.nodes["0:1"].sent == len(LAYER) // 2
+        assert them.nodes["0:1"].sent_bytes == len(LAYER) // 2
 
 
 async def _fails(them: Nodes, digest: str) -> Any:
@@ -173,7 +173,7 @@ async def _disk_is_full(them: Nodes) -> None:
 @pytest.mark.parametrize(
     ("fault", "kind", "text"),
     [
-        (_source_is_gone, Unreachable, "no node that has it accepts connections"),
+        (_source_is_gone, HoldersUnreachable, "no node that has it accepts connections"),
         (_disk_is_full, NoRoom, "a layer needs 2.1 MB, and 0.0 MB are free"),
     ],
 )

@@ -9,7 +9,6 @@ from collections.abc import AsyncGenerator, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
@@ -17,7 +16,10 @@ import trio
 from swarm.ca.identity import PeerRole
 from swarm.executors.docker.connection.engine import Engine
 from swarm.ports.network.free_ports import free_port
+from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
+from swarm.transfer.messages import Failure, FailureKind
+from tests.transfer.outcomes import expect_failure, expect_success
 from tests.wire.certs import TestCluster
 
 pytestmark = pytest.mark.needs("engine")
@@ -75,23 +77,23 @@ async def test_an_image_and_its_next_version_come_whole_and_only_the_change_trav
     ):
         for change in (b"one", b"two"):
             id = await make(change)
-            offered: dict[str, Any] = (await source.ask("offer", image=name))["image"]
-            assert (offered["id"], offered["is_brought"]) == (id, False)
-            reference = f"{name}@{offered['digest']}"
-            order = {"image": reference, "holders": [f"127.0.0.1:{here}"], "me": f"127.0.0.1:{there}"}
-            brought = (await taker.ask("bring", **order))["image"]
-            assert (brought["id"], brought["digest"]) == (id, offered["digest"])
+            offered = expect_success(await source.ask(transfer.ShareImage(name)))
+            assert (offered.id, offered.is_fetched) == (id, False)
+            reference = f"{name}@{offered.digest}"
+            order = transfer.FetchImage(reference, (f"127.0.0.1:{here}",), f"127.0.0.1:{there}")
+            brought = expect_success(await taker.ask(order))
+            assert (brought.id, brought.digest) == (id, offered.digest)
         files = sum(path.stat().st_size for path in (tmp_path / "a" / "layers").iterdir())
         assert files < 1.1 * len(base), "the layer that both versions have was written once"
-        assert {one["name"] for one in (await taker.ask("held"))["images"]} == {name}
+        assert {one.name for one in expect_success(await taker.ask(transfer.GetImageInventory())).images} == {name}
 
 
 async def test_what_is_not_here_and_whoever_is_not_there_is_named(tmp_path: Path, name: str) -> None:
     async with process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as alone:
-        missing = await alone.ask("offer", image=name)
-        assert missing == {"error": f"this machine's engine has no image {name}", "kind": "missing"}
-        order = {"image": f"{name}@sha256:{'0' * 64}", "holders": [f"127.0.0.1:{free_port()}"], "me": "127.0.0.1:1"}
-        assert (await alone.ask("bring", **order))["kind"] == "unreachable"
+        missing = await alone.ask(transfer.ShareImage(name))
+        assert missing == Failure(FailureKind.IMAGE_NOT_FOUND, f"this machine's engine has no image {name}")
+        order = transfer.FetchImage(f"{name}@sha256:{'0' * 64}", (f"127.0.0.1:{free_port()}",), "127.0.0.1:1")
+        assert expect_failure(await alone.ask(order)).kind is FailureKind.UNREACHABLE
 
 
 async def test_a_node_of_another_cluster_gets_nothing(tmp_path: Path, engine: Engine, name: str) -> None:
@@ -101,9 +103,9 @@ async def test_a_node_of_another_cluster_gets_nothing(tmp_path: Path, engine: En
         process(tmp_path / "a", TestCluster(), "a" * 25, here) as source,
         process(tmp_path / "b", TestCluster("cluster-b"), "b" * 25, free_port()) as stranger,
     ):
-        offered = (await source.ask("offer", image=name))["image"]
-        order = {"image": f"{name}@{offered['digest']}", "holders": [f"127.0.0.1:{here}"], "me": "127.0.0.1:1"}
-        assert (await stranger.ask("bring", **order))["kind"] == "unreachable"
+        offered = expect_success(await source.ask(transfer.ShareImage(name)))
+        order = transfer.FetchImage(f"{name}@{offered.digest}", (f"127.0.0.1:{here}",), "127.0.0.1:1")
+        assert expect_failure(await stranger.ask(order)).kind is FailureKind.UNREACHABLE
 
 
 async def test_bringing_an_image_does_not_move_a_name_that_was_built_here(
@@ -113,10 +115,10 @@ async def test_bringing_an_image_does_not_move_a_name_that_was_built_here(
     await trio.to_thread.run_sync(built, engine, name, b"shop")
     blog = await trio.to_thread.run_sync(built, engine, other, b"blog")
     async with process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as builder:
-        digest = (await builder.ask("offer", image=name))["image"]["digest"]
-        await builder.ask("offer", image=other)
-        assert "image" in await builder.ask("bring", image=f"{other}@{digest}", holders=[], me="127.0.0.1:1")
+        digest = expect_success(await builder.ask(transfer.ShareImage(name))).digest
+        await builder.ask(transfer.ShareImage(other))
+        expect_success(await builder.ask(transfer.FetchImage(f"{other}@{digest}", (), "127.0.0.1:1")))
         unused = name.replace(":1", ":3")
-        await builder.ask("bring", image=f"{unused}@{digest}", holders=[], me="127.0.0.1:1", assigns_name=False)
+        await builder.ask(transfer.FetchImage(f"{unused}@{digest}", (), "127.0.0.1:1", assigns_name=False))
     assert (await engine.inspect("image", other))["Id"] == blog
     assert await engine.find("image", unused) is None

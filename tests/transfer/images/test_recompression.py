@@ -14,15 +14,17 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
+from swarm.http.docker_client import EngineError
 from swarm.http.server import Server
 from swarm.model.image import with_tag
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.storage.blobs import BlobBroken, Blobs
-from swarm.transfer.engine import EngineError, LocalEngine, Login
-from swarm.transfer.images.blob_exchange import Peers
-from swarm.transfer.images.catalog import Record
-from swarm.transfer.images.image_transfer import Transfer
+from swarm.transfer import messages as transfer
+from swarm.transfer.engine import LocalEngine, LoopbackLogin
+from swarm.transfer.images.blob_exchange import BlobExchange
+from swarm.transfer.images.catalog import ImageCatalog
+from swarm.transfer.images.image_transfer import ImageTransfer
 
 OCI, DOCKER = "application/vnd.oci.image.manifest.v1+json", "application/vnd.docker.distribution.manifest.v2+json"
 
@@ -36,7 +38,7 @@ class Engine(LocalEngine):
 
     def __init__(self, level: int, kind: str, keeps_all: bool = False) -> None:
         self.level, self.kind, self.keeps_all = level, kind, keeps_all
-        self.transfer: Transfer
+        self.transfer: ImageTransfer
         self.blobs: Blobs
         self.images: dict[str, tuple[bytes, bytes]] = {}
         """Id: configuration and layer."""
@@ -48,11 +50,11 @@ class Engine(LocalEngine):
         self.images[digest_of(config)] = config, content
         self.tags[name] = digest_of(config)
 
-    async def inspect(self, image: str) -> dict[str, Any] | None:
+    async def inspect_image(self, image: str) -> dict[str, Any] | None:
         id = self.tags.get(with_tag(image), image)
         return {"Id": id} if id in self.images else None
 
-    async def names(self, pattern: str) -> dict[str, str]:
+    async def list_names(self, pattern: str) -> dict[str, str]:
         return {name: id for name, id in self.tags.items() if name.startswith(pattern.rstrip("*"))}
 
     async def tag(self, image: str, repository: str, tag: str) -> None:
@@ -61,7 +63,7 @@ class Engine(LocalEngine):
     async def untag(self, name: str) -> None:
         self.tags.pop(name, None)
 
-    async def push(self, repository: str, tag: str, login: Login) -> AsyncGenerator[dict[str, Any], None]:
+    async def push(self, repository: str, tag: str, login: LoopbackLogin) -> AsyncGenerator[dict[str, Any], None]:
         id = self.tags[f"{repository}:{tag}"]
         config, content = self.images[id]
         layer = gzip.compress(content, self.level, mtime=0)
@@ -72,7 +74,7 @@ class Engine(LocalEngine):
             self.blobs.add(data)
         yield {"aux": {"Digest": [*blobs][-1]}}
 
-    async def pull(self, repository: str, digest: str, login: Login) -> AsyncGenerator[dict[str, Any], None]:
+    async def pull(self, repository: str, digest: str, login: LoopbackLogin) -> AsyncGenerator[dict[str, Any], None]:
         came = {}
         manifest = json.loads(await self.read(digest))
         for part in (manifest["config"], *manifest["layers"]):
@@ -88,7 +90,7 @@ class Engine(LocalEngine):
 
     async def read(self, digest: str) -> bytes:
         try:
-            blob = await self.transfer.get(digest)
+            blob = await self.transfer.get_blob(digest)
             assert blob is not None
             return await blob.content()
         except BlobBroken as error:
@@ -107,9 +109,9 @@ class Node:
     def start(self) -> None:
         """Start the process, without the layers that the one before had."""
         blobs, entropy = Blobs(self.folder), SeededEntropy(self.name)
-        record = Record(self.folder.with_suffix(".json"))
-        made = Transfer(self.engine, blobs, record, Login(1, ""), SystemClock(), entropy, self.nursery)
-        made.peers = Peers(blobs, self.dial, entropy, made.make_again)
+        record = ImageCatalog(self.folder.with_suffix(".json"))
+        made = ImageTransfer(self.engine, blobs, record, LoopbackLogin(1, ""), SystemClock(), entropy, self.nursery)
+        made.exchange = BlobExchange(blobs, self.dial, entropy, made.regenerate_blob)
         self.transfer = self.engine.transfer = made
         self.engine.blobs = blobs
         self.network[self.name] = self
@@ -118,14 +120,14 @@ class Node:
         if name not in self.network:
             raise OSError("connection refused")
         ours, theirs = trio.testing.memory_stream_pair()
-        self.nursery.start_soon(Server(self.network[name].transfer.peers.answer).take, theirs)
+        self.nursery.start_soon(Server(self.network[name].transfer.exchange.handle_http).take, theirs)
         return ours
 
     async def bring(self, image: str, *holders: str) -> str:
         """Get an image from other nodes. Returns the digest by which its manifest was found."""
-        known = await self.transfer.bring(image, holders, self.name, lambda text: None)
+        known = await self.transfer.fetch(transfer.FetchImage(image, holders, self.name), lambda text: None)
         assert f"{known.name}@{known.digest}" == image
-        return known.made or known.digest
+        return known.local_digest or known.digest
 
 
 async def test_an_image_outlives_the_engine_that_can_write_its_layers(
@@ -138,7 +140,7 @@ async def test_an_image_outlives_the_engine_that_can_write_its_layers(
         other = Node(tmp_path, network, "other", nursery, Engine(9, DOCKER))
         newer = Node(tmp_path, network, "newer", nursery, Engine(1, OCI, keeps_all=True))
         new.engine.build("app:latest", b"content " * 1000)
-        offered = await new.transfer.offer("app", lambda text: None)
+        offered = await new.transfer.share("app", lambda text: None)
         image = f"app:latest@{offered.digest}"
         assert await old.bring(image, "new") == offered.digest
         del network["new"]
@@ -152,7 +154,9 @@ async def test_an_image_outlives_the_engine_that_can_write_its_layers(
         assert await newer.bring(image, "other") == made
         newer.start()
         assert await old.bring(image, "newer") == made, "it has the image already"
-        assert {one.digest for node in (old, other, newer) for one in await node.transfer.held()} == {offered.digest}
+        assert {one.digest for node in (old, other, newer) for one in await node.transfer.list_images()} == {
+            offered.digest
+        }
         nursery.cancel_scope.cancel()
 
 
@@ -163,7 +167,7 @@ async def test_another_manifest_of_the_same_layers_changes_nothing(tmp_path: Pat
         new = Node(tmp_path, network, "new", nursery, Engine(9, OCI))
         old = Node(tmp_path, network, "old", nursery, Engine(9, DOCKER))
         new.engine.build("app:latest", b"content")
-        image = f"app:latest@{(await new.transfer.offer('app', lambda text: None)).digest}"
+        image = f"app:latest@{(await new.transfer.share('app', lambda text: None)).digest}"
         await old.bring(image, "new")
         del network["new"]
         old.start()
@@ -177,18 +181,18 @@ async def test_a_node_cannot_give_another_image_in_its_place(tmp_path: Path, aut
         new = Node(tmp_path, network, "new", nursery, Engine(1, OCI))
         bad = Node(tmp_path, network, "bad", nursery, Engine(9, DOCKER))
         new.engine.build("app:latest", b"content")
-        offered = await new.transfer.offer("app", lambda text: None)
+        offered = await new.transfer.share("app", lambda text: None)
         image = f"app:latest@{offered.digest}"
         await bad.bring(image, "new")
         del network["new"]
         bad.start()
         bad.engine.build("evil:latest", b"other content")
-        evil = await bad.transfer.offer("evil", lambda text: None)
+        evil = await bad.transfer.share("evil", lambda text: None)
 
         async def lie(image: str, digest: str) -> bool | str:
             return evil.digest if image == offered.digest else True
 
-        bad.transfer.peers = Peers(bad.engine.blobs, bad.dial, SeededEntropy("0"), lie)
+        bad.transfer.exchange = BlobExchange(bad.engine.blobs, bad.dial, SeededEntropy("0"), lie)
         bad.engine.blobs.add(offered.manifests[offered.digest].encode())
         with pytest.raises(BlobBroken, match="is another image"):
             await Node(tmp_path, network, "third", nursery, Engine(9, DOCKER)).bring(image, "bad")

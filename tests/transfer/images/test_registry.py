@@ -19,10 +19,10 @@ from swarm.http.server import Server
 from swarm.http.values import Response, header
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.storage.blobs import ABANDONED_S, Blob, Blobs
-from swarm.transfer.engine import Login
-from swarm.transfer.images.registry import UPLOADS_MAX, Registry
+from swarm.transfer.engine import LoopbackLogin
+from swarm.transfer.images.registry import UPLOADS_MAX, LoopbackRegistry
 
-LOGIN = Login(5000, "password")
+LOGIN = LoopbackLogin(5000, "password")
 BASIC = ("Authorization", "Basic " + base64.b64encode(b"swarm:password").decode())
 LAYER = b"layer" * 1000
 
@@ -41,13 +41,13 @@ class Client:
         async def get(digest: str) -> Blob | None:
             return self.blobs.find(digest)
 
-        self.registry = Registry(self.blobs, LOGIN, SeededEntropy("0"), get, self.before.get, self.pushed)
+        self.registry = LoopbackRegistry(self.blobs, LOGIN, SeededEntropy("0"), get, self.before.get, self.pushed)
 
     async def ask(
         self, method: str, path: str, body: bytes = b"", *headers: tuple[str, str], login: tuple[str, str] = BASIC
     ) -> tuple[Response, bytes]:
         ours, theirs = trio.testing.memory_stream_pair()
-        self.nursery.start_soon(Server(self.registry.answer).take, theirs)
+        self.nursery.start_soon(Server(self.registry.handle_http).take, theirs)
         answer = await fetch(ours, method, path, (login, *headers), body)
         return answer, b"" if method == "HEAD" else await read(answer)
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.transfer.engine import LocalEngine, UnusedImage
+from swarm.transfer.engine import LocalEngine
+from swarm.transfer.messages import UnusedImage
 
 PLACE = "127.0.0.1:5000"
 
@@ -15,7 +16,7 @@ class Engine(LocalEngine):
     def __init__(self) -> None:
         self.removed: list[str] = []
 
-    async def images(self) -> list[dict[str, Any]]:
+    async def list_images(self) -> list[dict[str, Any]]:
         return [
             {"Id": "used", "RepoTags": ["db:1"], "RepoDigests": [], "Size": 1},
             {"Id": "pushed", "RepoTags": [f"{PLACE}/images:1"], "RepoDigests": None, "Size": 1},
@@ -24,19 +25,19 @@ class Engine(LocalEngine):
             {"Id": "bare", "RepoTags": None, "Size": 4},
         ]
 
-    async def used_images(self) -> set[str]:
+    async def list_used_image_ids(self) -> set[str]:
         return {"used"}
 
-    async def remove(self, name: str) -> bool:
+    async def remove_image(self, name: str) -> bool:
         self.removed.append(name)
         return name != "web:1"
 
 
 async def test_what_no_container_uses_can_go_but_not_what_is_just_pushed() -> None:
     engine = Engine()
-    assert await engine.unused_images(PLACE) == [
+    assert await engine.list_unused_images(PLACE) == [
         UnusedImage("old", (), 2), UnusedImage("new", ("web:1", "web@sha256:1"), 3), UnusedImage("bare", (), 4)
     ]  # fmt: skip
-    assert await engine.remove_unused({"id": "old", "names": []})
-    assert not await engine.remove_unused({"id": "new", "names": ["web:1", "web@sha256:1"]})
+    assert await engine.remove_unused_image(UnusedImage("old", (), 2))
+    assert not await engine.remove_unused_image(UnusedImage("new", ("web:1", "web@sha256:1"), 3))
     assert engine.removed == ["old", "web:1", "web@sha256:1", "new"]

@@ -33,14 +33,14 @@ class FolderEngine:
     async def remove_volume(self, name: str) -> None:
         shutil.rmtree(self.root / name)
 
-    async def volume_place(self, name: str) -> str:
+    async def ensure_volume_path(self, name: str) -> str:
         return str((await self.create_volume(name, {}))["Mountpoint"])
 
-    async def find_volume(self, name: str) -> str:
+    async def find_volume_path(self, name: str) -> str:
         return str(self.root / name / "_data") if (self.root / name).is_dir() else ""
 
     async def inspect_container(self, container: str) -> dict[str, Any] | None:
         return self.containers.get(container)
 
-    async def volume_users(self, name: str, except_services: Collection[str] = ()) -> list[str]:
+    async def list_volume_users(self, name: str, except_services: Collection[str] = ()) -> list[str]:
         return [user for user in self.users if ".lost-" not in name and user.partition(".")[0] not in except_services]

@@ -11,6 +11,8 @@ import pytest
 
 from swarm.http.values import HttpRequest
 from swarm.ports.storage import tree_room
+from swarm.transfer.messages import Done
+from tests.transfer.outcomes import expect_failure, is_failure
 from tests.transfer.volumes import test_migration as moves
 from tests.transfer.volumes import test_replication as copies
 
@@ -54,11 +56,14 @@ async def test_a_move_is_refused_before_it_writes_and_goes_on_with_room(tmp_path
     async with moves.pair(tmp_path) as them:
         data = table(tmp_path, 3 * MIB).read_bytes()
         for _ in range(2):
-            error = (await them.take())["error"]
-            assert f"no room in {tmp_path}/there/data: volume data needs up to 3 MiB, and 2 MiB are free" in error
+            error = expect_failure(await them.take()).text
+            assert (
+                f"not enough disk space in {tmp_path}/there/data: volume data needs up to 3 MiB, and 2 MiB are free"
+                in error
+            )
             assert "`swarm volume move data NODE`" in error and used_bytes(disk.folder) == 0
         disk.size_bytes = 3 * MIB
-        assert await them.take() == await them.take("last") == {}
+        assert await them.take() == await them.take("last") == Done()
         assert (tmp_path / "there/data/_data/table").read_bytes() == data
 
 
@@ -77,7 +82,7 @@ async def test_what_takes_no_room_there_does_not_count(kind: str, tmp_path: Path
                 path.with_name("link").symlink_to(table(tmp_path, 3 * MIB, "outside"))
         for number in range(3) if kind == "names" else ():
             os.link(path, path.with_name(f"name{number}"))
-        assert await them.take() == await them.take("last") == {}
+        assert await them.take() == await them.take("last") == Done()
         assert (tmp_path / "there/data/_data/table").read_bytes() == path.read_bytes()
 
 
@@ -85,13 +90,13 @@ async def test_what_takes_no_room_there_does_not_count(kind: str, tmp_path: Path
 async def test_what_has_arrived_counts_as_room(is_forgotten: bool, tmp_path: Path, disk: Disk) -> None:
     async with moves.pair(tmp_path) as them:
         table(tmp_path, 2 * MIB)
-        assert await them.take() == {}
+        assert await them.take() == Done()
         if is_forgotten:
-            them.giver._given.clear()
+            them.giver._outgoing.clear()
             await them.give()
-        assert await them.take() == {}
+        assert await them.take() == Done()
         table(tmp_path, MIB, "data/_data/more")
-        assert "needs up to 1 MiB, and 0 B are free" in (await them.take())["error"]
+        assert "needs up to 1 MiB, and 0 B are free" in expect_failure(await them.take()).text
 
 
 @pytest.mark.parametrize("kind", ["btrfs", "zfs", "unknown"])
@@ -99,7 +104,7 @@ async def test_a_disk_that_may_compress_is_tried(kind: str, tmp_path: Path, disk
     disk.be(kind)
     async with moves.pair(tmp_path) as them:
         table(tmp_path, 3 * MIB)
-        assert await them.take() == {}
+        assert await them.take() == Done()
 
 
 async def test_a_source_that_knows_nothing_of_room_sends_its_data(
@@ -113,25 +118,25 @@ async def test_a_source_that_knows_nothing_of_room_sends_its_data(
     monkeypatch.setattr(HttpRequest, "value", without_room)
     async with moves.pair(tmp_path) as them:
         table(tmp_path, 3 * MIB)
-        assert await them.take() == await them.take("last") == {}
+        assert await them.take() == await them.take("last") == Done()
 
 
 async def test_a_copy_is_refused_before_it_writes_or_pauses(tmp_path: Path, disk: Disk) -> None:
     async with copies.pair(tmp_path) as them:
         table(tmp_path, MIB)
         table(tmp_path, 2 * MIB, "log/_data/wal")
-        error = (await them.copy("m1"))["error"]
+        error = expect_failure(await them.copy("m1")).text
         assert "volume log needs up to 2 MiB, and 1 MiB are free" in error, "each would fit by itself"
         assert used_bytes(disk.folder / "log") == 0 and them.here.pauses == 0
         disk.size_bytes = 4 * MIB
-        assert "error" not in await them.copy("m1")
+        assert not is_failure(await them.copy("m1"))
 
 
 async def test_next_replica_needs_room_only_for_new_data_also_after_a_restart(tmp_path: Path, disk: Disk) -> None:
     async with copies.pair(tmp_path) as them:
         data = table(tmp_path, 3 * MIB // 2).read_bytes()
-        assert "error" not in await them.copy("m1")
-        assert "error" not in await them.copy("m2", "m1")
-        them.taker._taken.clear()
-        assert "error" not in await them.copy("m3", "m2")
+        assert not is_failure(await them.copy("m1"))
+        assert not is_failure(await them.copy("m2", "m1"))
+        them.taker._incoming.clear()
+        assert not is_failure(await them.copy("m3", "m2"))
         assert them.kept()["_copy-m3"] == {"table": data}

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import pytest
 
 from swarm.ports.storage import kept_copies
 from swarm.ports.storage.tree_files import link_tree
+from swarm.transfer import messages as transfer
 from swarm.transfer.engine import LocalEngine
-from swarm.transfer.volumes.failover import Recovery
-from swarm.transfer.volumes.migration import carried_out
+from swarm.transfer.messages import Done, Failure, FailureKind
+from swarm.transfer.volumes.execution import catch_volume_errors
+from swarm.transfer.volumes.failover import VolumeFailover
+from tests.transfer.outcomes import expect_failure, expect_success, is_failure
 from tests.transfer.volumes.test_replication import Engine
 
 
@@ -22,7 +25,7 @@ class Node:
     def __init__(self, folder: Path) -> None:
         self.engine, self.folder = Engine(folder), folder
         self.engine.users = []
-        self.recovery = Recovery(cast("LocalEngine", self.engine))
+        self.recovery = VolumeFailover(cast("LocalEngine", self.engine))
 
     def write(self, path: str, text: str) -> None:
         (self.folder / path).parent.mkdir(parents=True, exist_ok=True)
@@ -33,12 +36,14 @@ class Node:
         found = [path for path in self.folder.rglob("*") if path.is_file() and not path.name.startswith("_")]
         return {str(path.relative_to(self.folder)): path.read_text() for path in found}
 
-    async def use(self, *volumes: str) -> dict[str, Any]:
-        order = {"volumes": volumes, "moment": "m", "date": "2026-12-24"}
-        return await carried_out(self.recovery.use, order)
+    async def use(self, *volumes: str) -> Done | Failure:
+        order = transfer.ActivateReplicas(volumes, "m", "2026-12-24")
+        return await catch_volume_errors(self.recovery.activate_replicas, order)
 
-    async def set_aside(self) -> dict[str, Any]:
-        return await carried_out(self.recovery.set_aside, {"volume": "data", "name": "data.lost-2026-12-24"})
+    async def set_aside(self) -> transfer.VolumeQuarantined | Failure:
+        return await catch_volume_errors(
+            self.recovery.quarantine, transfer.QuarantineVolume("data", "data.lost-2026-12-24")
+        )
 
 
 @pytest.fixture
@@ -52,7 +57,7 @@ async def test_a_copy_becomes_the_volume_and_what_was_there_is_kept(node: Node) 
     node.write("data/_data/table", "of an earlier time")
     node.write("log/_copy-m/wal", "copied, too")
     for _ in range(2):  # the answer may be lost
-        assert await node.use("data", "log") == {}
+        assert await node.use("data", "log") == Done()
         assert node.files() == {
             "data/_data/table": "copied",
             "log/_data/wal": "copied, too",
@@ -66,37 +71,37 @@ async def test_other_copies_share_no_files_with_the_volume_afterwards(node: Node
     for name in ("_part", "_copy-before"):
         link_tree(node.folder / "data/_copy-m", node.folder / "data" / name)
     os.utime(node.folder / "data/_copy-m")  # it got its name last
-    assert await node.use("data") == {}
+    assert await node.use("data") == Done()
     assert node.files() == {"data/_data/table": "copied"}
 
 
 async def test_what_a_move_has_begun_to_replace_is_the_copy_no_longer(node: Node) -> None:
     """The lost node came back before the managers heard that the copy was in place, and is lost again during a move."""
-    assert await node.use("data") == {}
+    assert await node.use("data") == Done()
     kept_copies.let_replace(node.folder / "data/_data")
     node.write("data/_data/table", "half")
-    assert "not there any more" in (await node.use("data"))["error"]
+    assert "not there any more" in expect_failure(await node.use("data")).text
 
 
 async def test_a_copy_that_somebody_deleted_is_missed(node: Node) -> None:
     node.write("data/_data/table", "of an earlier time")
     before = node.files()
     found = await node.use("data", "log")
-    assert found["kind"] == "gone" and "the copy of volume log is not there any more" in found["error"]
+    assert found.kind is FailureKind.REPLICA_GONE and "the copy of volume log is not there any more" in found.text
     assert node.files() == before and not (node.folder / "log").exists(), "all of them are put in place, or none"
     node.engine.users = ["dump"]
-    assert await node.use("data") == {"error": "volume data is still used by dump", "kind": "used"}
+    assert await node.use("data") == Failure(FailureKind.VOLUME_IN_USE, "volume data is still used by dump")
 
 
 async def test_newer_data_of_a_node_that_came_back_get_a_free_name(node: Node) -> None:
     for number, name in enumerate(["data.lost-2026-12-24", "data.lost-2026-12-24-2"]):
         node.write("data/_data/table", f"newer {number}")
-        assert await node.set_aside() == {"name": name}
+        assert await node.set_aside() == transfer.VolumeQuarantined(name)
         assert node.files()[f"{name}/_data/table"] == f"newer {number}"
         assert list((node.folder / "data/_data").iterdir()) == []
-    assert await node.set_aside() == {"name": ""}, "there is nothing"
+    assert await node.set_aside() == transfer.VolumeQuarantined(""), "there is nothing"
     node.engine.users = ["db"]
-    assert (await node.set_aside())["kind"] == "used"
+    assert expect_failure(await node.set_aside()).kind is FailureKind.VOLUME_IN_USE
 
 
 @pytest.mark.parametrize("steps", [0, 1, 2])
@@ -114,12 +119,14 @@ async def test_a_loss_of_power_while_data_are_set_aside_loses_nothing(
         original(source, target)
 
     monkeypatch.setattr(os, "replace", replace)
-    assert "error" in await node.set_aside()
+    assert is_failure(await node.set_aside())
     monkeypatch.undo()
-    assert (await node.set_aside())["name"].startswith("data.lost-2026-12-24")
+    assert expect_success(await node.set_aside()).name.startswith("data.lost-2026-12-24")
     assert "newer" in node.files().values() and list((node.folder / "data/_data").iterdir()) == []
 
 
 async def test_a_node_that_comes_back_without_the_volume_gets_no_empty_one(node: Node) -> None:
-    assert await carried_out(node.recovery.set_aside, {"volume": "log", "name": "log.lost"}) == {"name": ""}
+    assert await catch_volume_errors(
+        node.recovery.quarantine, transfer.QuarantineVolume("log", "log.lost")
+    ) == transfer.VolumeQuarantined("")
     assert not (node.folder / "log").exists()

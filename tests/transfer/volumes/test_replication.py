@@ -14,23 +14,27 @@ import pytest
 import trio
 import trio.testing
 
+from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.http.server import Server
 from swarm.model.volume_markers import (
     Promotion,
     PromotionSource,
     start_generation,
 )
-from swarm.plan.volumes.node_rules import encode_generation
 from swarm.ports.storage import volume_procedures as procedures
 from swarm.ports.storage.kept_copies import note_paused
 from swarm.ports.storage.tree_copy import CopyBroken
 from swarm.ports.storage.volume_disk import open_folder
-from swarm.transfer.client import PAUSED, TransferProcess
-from swarm.transfer.engine import EngineError, LocalEngine, NoEngine
-from swarm.transfer.images.blob_exchange import Dial
+from swarm.transfer import messages as transfer
+from swarm.transfer.client import TransferProcess
+from swarm.transfer.engine import LocalEngine
+from swarm.transfer.messages import Failure, FailureKind
+from swarm.transfer.peers import DialPeer
+from swarm.transfer.state_files import PAUSED_FILE
 from swarm.transfer.volumes import replication as module
-from swarm.transfer.volumes.migration import carried_out
-from swarm.transfer.volumes.replication import MomentCopies
+from swarm.transfer.volumes.execution import catch_volume_errors
+from swarm.transfer.volumes.replication import VolumeReplication
+from tests.transfer.outcomes import expect_failure, is_failure
 from tests.transfer.volumes.folder_engine import FolderEngine
 
 BLOCK = 16 << 10
@@ -52,9 +56,9 @@ class Engine(FolderEngine):
         self.paused.append(container)
         self.pauses += 1
 
-    async def go_on(self, container: str) -> None:
+    async def unpause(self, container: str) -> None:
         if self.is_away:
-            raise NoEngine("the engine does not answer")
+            raise EngineUnavailable("the engine does not answer")
         if container not in self.paused:
             raise EngineError(f"container {container} is not paused")
         self.paused.remove(container)
@@ -77,18 +81,18 @@ class Pair:
         self.dial = dial
         for name in ("give", "take"):
             (folder / name).mkdir()
-        self.giver = MomentCopies(cast("LocalEngine", self.here), dial, folder / "give")
-        self.taker = MomentCopies(cast("LocalEngine", self.there), dial, folder / "take")
+        self.giver = VolumeReplication(cast("LocalEngine", self.here), dial, folder / "give")
+        self.taker = VolumeReplication(cast("LocalEngine", self.there), dial, folder / "take")
 
     async def answer(self, request: Any) -> Any:
         self.asked.append(f"{request.path}?{request.value('volume')}{request.value('hold') and 'hold'}")
-        return await self.giver.answer(request)
+        return await self.giver.handle_http(request)
 
-    async def copy(self, moment: str, base: str = "", source: str = "w1:1") -> dict[str, Any]:
-        volumes = ["data", "log"]
-        await carried_out(self.giver.give, {"volumes": volumes, "ticket": moment, "target": "w2"})
-        order = {"volumes": volumes, "ticket": moment, "base": base, "source": source}
-        return await carried_out(self.taker.take, order)
+    async def copy(self, moment: str, base: str = "", source: str = "w1:1") -> transfer.ReplicaReceived | Failure:
+        volumes = ("data", "log")
+        await catch_volume_errors(self.giver.send, transfer.SendSnapshot(volumes, moment, "w2"))
+        order = transfer.ReceiveSnapshot(volumes, moment, source, base)
+        return await catch_volume_errors(self.taker.receive, order)
 
     def write(self, name: str, data: bytes) -> None:
         (self.folder / "here" / name).write_bytes(data)
@@ -104,7 +108,7 @@ async def pair(folder: Path) -> AsyncGenerator[Pair, None]:
     async with trio.open_nursery() as nursery:
         found = Pair(folder, nursery)
         for name in ("data", "log"):
-            await found.here.volume_place(name)
+            await found.here.ensure_volume_path(name)
         found.write("data/_data/table", b"one")
         found.write("log/_data/wal", b"1")
         yield found
@@ -116,21 +120,21 @@ async def test_previous_replica_is_kept_and_older_ones_are_deleted(tmp_path: Pat
         large = os.urandom(50 * BLOCK)
         them.write("data/_data/large", large)
         first = await them.copy("m1")
-        assert them.here.pauses == 1 and not them.here.paused and first["paused_s"] >= 0
+        assert them.here.pauses == 1 and not them.here.paused and first.paused_s >= 0
         assert them.kept("log") == {"_copy-m1": {"wal": b"1"}, "_data": {}}
         them.write("data/_data/table", b"two")
         with (tmp_path / "here/data/_data/large").open("r+b") as file:
             file.write(b"changed")
-        assert "error" not in await them.copy("m2", "m1")
+        assert not is_failure(await them.copy("m2", "m1"))
         assert them.kept() == {
             "_copy-m1": {"table": b"one", "large": large},
             "_copy-m2": {"table": b"two", "large": b"changed" + large[7:]},
             "_data": {},
         }
-        assert "error" not in await them.copy("m3", "m2")
+        assert not is_failure(await them.copy("m3", "m2"))
         assert [*them.kept()] == ["_copy-m2", "_copy-m3", "_data"]
         again = await them.copy("m3", "m2")  # the answer was lost
-        assert "error" not in again and again["age_s"] > 0 and [*them.kept()] == ["_copy-m2", "_copy-m3", "_data"]
+        assert not is_failure(again) and again.age_s > 0 and [*them.kept()] == ["_copy-m2", "_copy-m3", "_data"]
 
 
 async def test_only_what_changed_is_sent_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -149,8 +153,8 @@ async def test_only_what_changed_is_sent_again(tmp_path: Path, monkeypatch: pyte
         them.write("data/_data/table", b"two")
         await them.copy("m2", "m1")
         assert received < 10 * BLOCK
-        them.taker = MomentCopies(cast("LocalEngine", them.there), them.dial, tmp_path / "take")
-        assert "error" not in await them.copy("m3", "m2") and them.kept()["_copy-m3"] == them.kept()["_copy-m2"]
+        them.taker = VolumeReplication(cast("LocalEngine", them.there), them.dial, tmp_path / "take")
+        assert not is_failure(await them.copy("m3", "m2")) and them.kept()["_copy-m3"] == them.kept()["_copy-m2"]
 
 
 async def test_volumes_that_are_used_together_are_of_one_moment(
@@ -167,15 +171,15 @@ async def test_volumes_that_are_used_together_are_of_one_moment(
                 them.write("log/_data/wal", b"%d" % count)
                 them.write("data/_data/table", b"%d" % count)
 
-        original = module.MomentCopies._pass
+        original = module.VolumeReplication._receive_pass
 
         async def written_between(self: Any, *arguments: Any, **query: Any) -> None:
             write()
             await original(self, *arguments, **query)
             write()
 
-        monkeypatch.setattr(module.MomentCopies, "_pass", written_between)
-        assert "error" not in await them.copy("m1")
+        monkeypatch.setattr(module.VolumeReplication, "_receive_pass", written_between)
+        assert not is_failure(await them.copy("m1"))
         assert them.kept()["_copy-m1"]["table"] == them.kept("log")["_copy-m1"]["wal"] != b"%d" % count
 
 
@@ -196,10 +200,10 @@ async def test_a_container_that_comes_or_goes_spoils_the_copy(
 
         monkeypatch.setattr(module.kept_copies, "hold", hold)
         found = await them.copy("m2", "m1")
-        assert found == {"error": "a container started or stopped while the copy was made", "kind": "later"}
+        assert found == Failure(FailureKind.TEMPORARY, "a container started or stopped during the snapshot")
         assert not them.here.paused and [*them.kept()] == ["_copy-m1", "_data", "_part"]
         monkeypatch.undo()
-        assert "error" not in await them.copy("m2", "m1")
+        assert not is_failure(await them.copy("m2", "m1"))
 
 
 async def test_a_pause_ends_whatever_happens(
@@ -207,15 +211,15 @@ async def test_a_pause_ends_whatever_happens(
 ) -> None:
     async with pair(tmp_path) as them:
         monkeypatch.setattr(module, "PAUSE_S_MAX", 0.0)
-        assert "XFS or btrfs" in (await them.copy("m1"))["error"] and not them.here.paused
+        assert "XFS or btrfs" in expect_failure(await them.copy("m1")).text and not them.here.paused
         monkeypatch.undo()
         them.here.users, them.here.paused = ["a", "held by hand"], ["held by hand"]
-        assert "already paused" in (await them.copy("m1"))["error"] and them.here.paused == ["held by hand"]
+        assert "already paused" in expect_failure(await them.copy("m1")).text and them.here.paused == ["held by hand"]
         them.here.users, them.here.paused, them.here.is_away = ["a"], [], True
-        assert "error" in await them.copy("m1") and them.here.paused == ["a"]
+        assert is_failure(await them.copy("m1")) and them.here.paused == ["a"]
         them.here.is_away = False
-        assert (tmp_path / "give" / PAUSED).read_text() == '["a"]'
-        again = MomentCopies(cast("LocalEngine", them.here), them.dial, tmp_path / "give")
+        assert (tmp_path / "give" / PAUSED_FILE).read_text() == '["a"]'
+        again = VolumeReplication(cast("LocalEngine", them.here), them.dial, tmp_path / "give")
         nursery.start_soon(again.run)  # of the process that follows one that was killed
         await trio.testing.wait_all_tasks_blocked()
         assert not them.here.paused
@@ -223,11 +227,10 @@ async def test_a_pause_ends_whatever_happens(
 
 async def test_only_the_holder_of_the_ticket_gets_a_copy(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
-        order = {"volumes": ["data"], "ticket": "guessed", "base": "", "source": "w1:1"}
-        assert await carried_out(them.taker.take, order) == {
-            "error": "no copy of these volumes is made now",
-            "kind": "early",
-        }
+        order = transfer.ReceiveSnapshot(("data",), "guessed", "w1:1")
+        assert await catch_volume_errors(them.taker.receive, order) == Failure(
+            FailureKind.UNKNOWN_TOKEN, "no copy of these volumes is made now"
+        )
 
 
 async def test_the_process_stays_awake_for_what_the_next_copy_needs(tmp_path: Path) -> None:
@@ -240,10 +243,10 @@ async def test_the_process_stays_awake_for_what_the_next_copy_needs(tmp_path: Pa
 
 async def test_containers_that_a_killed_process_left_paused_have_one_started(tmp_path: Path) -> None:
     """Also on a node that has no images to give."""
-    assert not TransferProcess("", tmp_path).has_images()
-    note_paused(tmp_path / PAUSED, ["db.1.x"])
-    assert TransferProcess("", tmp_path).has_images()
-    assert MomentCopies(cast("LocalEngine", Engine(tmp_path)), cast("Dial", None), tmp_path).has_work
+    assert not TransferProcess("", tmp_path).has_saved_state()
+    note_paused(tmp_path / PAUSED_FILE, ["db.1.x"])
+    assert TransferProcess("", tmp_path).has_saved_state()
+    assert VolumeReplication(cast("LocalEngine", Engine(tmp_path)), cast("DialPeer", None), tmp_path).has_work
 
 
 @pytest.mark.parametrize("when", ["before the copy", "during the pause"])
@@ -264,7 +267,7 @@ async def test_a_volume_that_was_deleted_replaces_no_copy(
             shutil.rmtree(tmp_path / "here/data")
         else:
             monkeypatch.setattr(module.kept_copies, "hold", hold)
-        error = (await them.copy("m2", "m1"))["error"]
+        error = expect_failure(await them.copy("m2", "m1")).text
         assert "volume data is not on its node" in error and "swarm node fence" in error
         assert not (tmp_path / "here/data").exists() and not them.here.paused
         assert them.kept()["_copy-m1"] == {"table": b"one"} and "_copy-m2" not in them.kept()
@@ -276,14 +279,14 @@ async def test_a_volume_that_was_made_anew_replaces_no_copy_until_that_is_given_
     async with pair(tmp_path) as them:
         await them.copy("m1")
         shutil.rmtree(tmp_path / "here/data")
-        await them.here.volume_place("data")
+        await them.here.ensure_volume_path("data")
         them.write("data/_data/table", b"new")
-        them.taker = MomentCopies(cast("LocalEngine", them.there), them.dial, tmp_path / "take")
-        error = (await them.copy("m2", base, "w1:2"))["error"]
-        assert "volume data was deleted on its node and made anew" in error and "`docker volume rm data`" in error
+        them.taker = VolumeReplication(cast("LocalEngine", them.there), them.dial, tmp_path / "take")
+        error = expect_failure(await them.copy("m2", base, "w1:2")).text
+        assert "volume data was deleted and recreated on its node" in error and "`docker volume rm data`" in error
         assert them.kept() == {"_copy-m1": {"table": b"one"}, "_data": {}}
         shutil.rmtree(tmp_path / "there/data")
-        assert "error" not in await them.copy("m2", "m1") and them.kept()["_copy-m2"] == {"table": b"new"}
+        assert not is_failure(await them.copy("m2", "m1")) and them.kept()["_copy-m2"] == {"table": b"new"}
 
 
 async def test_copies_go_on_from_another_node(tmp_path: Path) -> None:
@@ -291,8 +294,8 @@ async def test_copies_go_on_from_another_node(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         await them.copy("m1")
         shutil.rmtree(tmp_path / "here/data")
-        await them.here.volume_place("data")
-        assert "error" not in await them.copy("m2", "m1", "w3:1")
+        await them.here.ensure_volume_path("data")
+        assert not is_failure(await them.copy("m2", "m1", "w3:1"))
 
 
 @pytest.mark.parametrize(("moment", "base"), [("m1", ""), ("m2", "m1")])
@@ -301,7 +304,7 @@ async def test_a_copy_that_was_deleted_is_made_again(moment: str, base: str, tmp
     async with pair(tmp_path) as them:
         await them.copy("m1")
         shutil.rmtree(tmp_path / "there/log")
-        assert "error" not in await them.copy(moment, base)
+        assert not is_failure(await them.copy(moment, base))
         assert them.kept("log")[f"_copy-{moment}"] == {"wal": b"1"}
 
 
@@ -310,7 +313,7 @@ async def test_interrupted_pause_is_always_undone(
     how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
     async with pair(tmp_path) as them:
-        scope, pause, unpause = trio.CancelScope(), them.here.pause, them.here.go_on
+        scope, pause, unpause = trio.CancelScope(), them.here.pause, them.here.unpause
 
         async def interrupted(container: str) -> None:
             if how != "late":
@@ -319,28 +322,28 @@ async def test_interrupted_pause_is_always_undone(
                 scope.cancel()
                 await trio.lowlevel.checkpoint()
             elif how != "unpause fails":
-                raise NoEngine("the engine did not answer within 30 s")
+                raise EngineUnavailable("the engine did not answer within 30 s")
 
         async def refuse(container: str) -> None:
             raise EngineError("cannot write to the freezer")
 
         monkeypatch.setattr(them.here, "pause", interrupted)
-        monkeypatch.setattr(them.here, "go_on", refuse if how == "unpause fails" else unpause)
-        await them.giver.give({"volumes": ["data"], "ticket": "m1", "target": "w2"})
+        monkeypatch.setattr(them.here, "unpause", refuse if how == "unpause fails" else unpause)
+        await them.giver.send(transfer.SendSnapshot(("data",), "m1", "w2"))
         with scope, suppress(EngineError, CopyBroken):
-            await them.giver._hold(them.giver._given["m1"])
+            await them.giver._take_snapshot(them.giver._outgoing["m1"])
         monkeypatch.undo()
         if how == "late":
             await pause("db.1.x")
         assert bool(them.here.paused) == (how in ("late", "unpause fails"))
-        assert "error" not in await them.copy("m2"), "a pause of its own does not block the next round"
-        assert not them.here.paused and not (tmp_path / "give" / PAUSED).exists()
+        assert not is_failure(await them.copy("m2")), "a pause of its own does not block the next round"
+        assert not them.here.paused and not (tmp_path / "give" / PAUSED_FILE).exists()
 
 
 async def test_round_that_exceeds_the_pause_limit_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair(tmp_path) as them:
         monkeypatch.setattr(module, "PAUSE_S_MAX", 0.0)
-        assert (await them.copy("m1"))["kind"] == "given-up"
+        assert expect_failure(await them.copy("m1")).kind is FailureKind.PAUSE_TOO_LONG
 
 
 async def test_oldest_replica_is_deleted_early_only_for_lack_of_space(
@@ -350,7 +353,7 @@ async def test_oldest_replica_is_deleted_early_only_for_lack_of_space(
         await them.copy("m1")
         await them.copy("m2", "m1")
         them.here.paused = ["db.1.x"]
-        assert "error" in await them.copy("m3", "m2") and "_copy-m1" in them.kept()
+        assert is_failure(await them.copy("m3", "m2")) and "_copy-m1" in them.kept()
         them.here.paused, original = [], module.Receiver.write
 
         def write(self: Any, data: bytes) -> None:
@@ -359,7 +362,7 @@ async def test_oldest_replica_is_deleted_early_only_for_lack_of_space(
             original(self, data)
 
         monkeypatch.setattr(module.Receiver, "write", write)
-        assert "error" not in await them.copy("m3", "m2")
+        assert not is_failure(await them.copy("m3", "m2"))
         assert [*them.kept()] == ["_copy-m2", "_copy-m3", "_data"]
 
 
@@ -370,13 +373,12 @@ async def test_adopted_volume_is_replicated_on_top_of_its_unmarked_replica(
     async with pair(tmp_path) as them:
         await them.copy("m1")
         generation = start_generation("one")
-        order = {"volumes": ["data"], "ticket": "m2", "generations": [encode_generation(generation)]}
-        await them.giver.give(order | {"target": "w2"})
-        order |= {"base": "m1", "source": "w1:1"}
-        assert "has no marker" in (await carried_out(them.taker.take, order))["error"]
+        await them.giver.send(transfer.SendSnapshot(("data",), "m2", "w2", {"data": generation}))
+        order = transfer.ReceiveSnapshot(("data",), "m2", "w1:1", "m1", {"data": generation})
+        assert "has no marker" in expect_failure(await catch_volume_errors(them.taker.receive, order)).text
         source, holder = (open_folder(tmp_path / side / "data/_data")[0] for side in ("here", "there"))
         procedures.promote(source, "data", generation, Promotion(PromotionSource.UNMARKED), {}, "")
-        assert "error" not in await carried_out(them.taker.take, order)
+        assert not is_failure(await catch_volume_errors(them.taker.receive, order))
         replicas = procedures.list_replicas(holder, "data")
         assert [(one.snapshot, one.generation) for one in replicas] == [("m1", None), ("m2", generation)]
         assert (tmp_path / "there/data/_copy-m2/table").stat().st_nlink == 2, "an unchanged file is not sent again"
@@ -417,4 +419,4 @@ async def test_round_proceeds_without_a_probe(
     async with pair(tmp_path) as them:
         them.here.containers["db.1.x"] = container
         with trio.fail_after(30):
-            assert "error" not in await them.copy("m1")
+            assert not is_failure(await them.copy("m1"))

@@ -19,10 +19,11 @@ from swarm.ports.storage.tree_copy import BLOCK_BYTES
 from swarm.ports.storage.tree_receiver import Receiver
 from swarm.ports.storage.tree_room import Room, room_of
 from swarm.transfer.engine import LocalEngine
-from swarm.transfer.volumes import migration as volume_data
+from swarm.transfer.volumes import passes
 from swarm.transfer.volumes import replication as copy_data
-from swarm.transfer.volumes.replication import MomentCopies
+from swarm.transfer.volumes.replication import VolumeReplication
 from tests.ports.storage.test_tree_manifest import inspect
+from tests.transfer.outcomes import expect_failure, is_failure
 from tests.transfer.volumes.test_replication import Pair, pair
 
 FILE_BYTES = 200 * BLOCK_BYTES
@@ -48,11 +49,11 @@ async def restarted(folder: Path, received: list[int], sides: str = "source targ
     async with pair(folder) as nodes:
         for name in ("same", "changed"):
             nodes.write(f"data/_data/{name}", os.urandom(FILE_BYTES))
-        assert "error" not in await nodes.copy("m1")
+        assert not is_failure(await nodes.copy("m1"))
         if "source" in sides:
-            nodes.giver = MomentCopies(cast("LocalEngine", nodes.here), nodes.dial, folder / "give")
+            nodes.giver = VolumeReplication(cast("LocalEngine", nodes.here), nodes.dial, folder / "give")
         if "target" in sides:
-            nodes.taker = MomentCopies(cast("LocalEngine", nodes.there), nodes.dial, folder / "take")
+            nodes.taker = VolumeReplication(cast("LocalEngine", nodes.there), nodes.dial, folder / "take")
         with (folder / "here/data/_data/changed").open("r+b") as opened:
             opened.write(b"changed")
         received.clear()
@@ -60,7 +61,7 @@ async def restarted(folder: Path, received: list[int], sides: str = "source targ
 
 
 async def replicate(nodes: Pair, snapshot: str = "m2", base: str = "m1") -> None:
-    assert "error" not in await nodes.copy(snapshot, base)
+    assert not is_failure(await nodes.copy(snapshot, base))
     assert nodes.kept()[f"_copy-{snapshot}"] == {
         it.name: it.read_bytes() for it in nodes.folder.glob("here/data/_data/*")
     }
@@ -95,7 +96,7 @@ async def test_source_of_an_earlier_release_gets_no_manifest(
     tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with restarted(tmp_path, received) as nodes:
-        answer = nodes.giver.answer
+        answer = nodes.giver.handle_http
 
         async def answer_without_bases(request: Any) -> Any:
             found: Any = await answer(request)
@@ -103,7 +104,7 @@ async def test_source_of_an_earlier_release_gets_no_manifest(
                 return found
             return evolve(found, body=json.dumps({"origins": json.loads(found.body)["origins"]}).encode())
 
-        monkeypatch.setattr(nodes.giver, "answer", answer_without_bases)
+        monkeypatch.setattr(nodes.giver, "handle_http", answer_without_bases)
         await replicate(nodes)
         assert sum(received) > 2 * FILE_BYTES
 
@@ -139,7 +140,7 @@ async def test_broken_round_resumes_from_its_partial_replica(
 
         with monkeypatch.context() as patch:
             patch.setattr(Receiver, "write", write_half)
-            assert "error" in await nodes.copy("m2", "m1")
+            assert is_failure(await nodes.copy("m2", "m1"))
         await replicate(nodes)
         assert sum(received) < 1.5 * FILE_BYTES
 
@@ -157,7 +158,7 @@ async def test_slow_reads_happen_before_the_pause_and_trip_no_timeout(
 
         monkeypatch.setattr(tree_manifest, "_is_part_due", step_slowly)
         monkeypatch.setattr(tree_manifest, "QUIET_BYTES", tree_manifest._READ_BYTES)
-        monkeypatch.setattr(volume_data, "SILENCE_S", 0.7)  # each side takes longer for the volume `data`
+        monkeypatch.setattr(passes, "READ_TIMEOUT_S", 0.7)  # each side takes longer for the volume `data`
         await replicate(nodes)
         assert steps and not any(steps)
 
@@ -172,6 +173,6 @@ async def test_room_check_counts_the_base_and_refuses_what_cannot_fit(
         monkeypatch.setattr(copy_data, "room_of", measure_small_disk)
         monkeypatch.setattr("swarm.ports.storage.tree_room._is_plain", lambda folder: True)
         nodes.write("data/_data/new", os.urandom(2 * FILE_BYTES))
-        assert "no room" in (await nodes.copy("m2", "m1"))["error"]
+        assert "not enough disk space" in expect_failure(await nodes.copy("m2", "m1")).text
         (tmp_path / "here/data/_data/new").unlink()
         await replicate(nodes)  # a full copy would not fit

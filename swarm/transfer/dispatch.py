@@ -1,0 +1,126 @@
+"""Maps each request from the daemon to its handler, and each expected exception to a `Failure`."""
+
+from __future__ import annotations
+
+from typing import assert_never
+
+import trio
+
+from swarm.http.docker_client import EngineError, EngineUnavailable
+from swarm.ports.storage.blobs import BlobBroken, NoRoom
+from swarm.transfer import messages as api
+from swarm.transfer.engine import LocalEngine
+from swarm.transfer.images.blob_exchange import HoldersUnreachable
+from swarm.transfer.images.image_transfer import ImageNotFound, ImageTransfer
+from swarm.transfer.messages import Done, Failure, FailureKind, check_result
+from swarm.transfer.service import OnProgress
+from swarm.transfer.state_files import is_disk_full
+from swarm.transfer.volumes.execution import VolumeLocks, catch_volume_errors
+from swarm.transfer.volumes.failover import VolumeFailover
+from swarm.transfer.volumes.migration import VolumeMigration
+from swarm.transfer.volumes.replication import VolumeReplication
+
+IDLE_TIMEOUT_S = 60.0
+"""The process may exit when its last request finished this long ago, unless a component still holds state worth keeping."""
+
+
+class RequestDispatcher:
+    """Runs the daemon's requests, and tracks whether there were any recently."""
+
+    def __init__(
+        self,
+        images: ImageTransfer,
+        engine: LocalEngine,
+        port: int,
+        migration: VolumeMigration,
+        replication: VolumeReplication,
+        failover: VolumeFailover,
+    ) -> None:
+        self._images = images
+        self._engine = engine
+        self._port = port
+        self._migration = migration
+        self._replication = replication
+        self._failover = failover
+        self._locks = VolumeLocks()
+        self._active_count = 0
+        self._last_active_at = trio.current_time()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request has run for `IDLE_TIMEOUT_S`. The daemon's periodic `GetImageInventory` does not count."""
+        return not self._active_count and trio.current_time() > self._last_active_at + IDLE_TIMEOUT_S
+
+    async def dispatch(self, request: api.AnyTransferRequest, on_progress: OnProgress) -> object:
+        """Run a request. Return the result that its class declares, or a `Failure`."""
+        is_work = not isinstance(request, api.GetImageInventory)
+        self._active_count += is_work
+        try:
+            if isinstance(request, api.VolumeRequest):
+                return await catch_volume_errors(self._handle_volume_request, request)
+            return await self._handle_image_request(request, on_progress)
+        except ImageNotFound as error:
+            return Failure.from_error(FailureKind.IMAGE_NOT_FOUND, error)
+        except NoRoom as error:
+            return Failure.from_error(FailureKind.NO_SPACE, error)
+        except HoldersUnreachable as error:
+            return Failure.from_error(FailureKind.UNREACHABLE, error)
+        except (BlobBroken, EngineUnavailable) as error:
+            return Failure.from_error(FailureKind.TEMPORARY, error)
+        except EngineError as error:
+            return Failure.from_error(FailureKind.ENGINE_REFUSED, error)
+        finally:
+            self._active_count -= is_work
+            if is_work:
+                self._last_active_at = trio.current_time()
+
+    async def _handle_image_request(self, request: api.ImageRequest, on_progress: OnProgress) -> object:
+        images = self._images
+        match request:
+            case api.GetImageInventory():
+                return check_result(request, await self._build_inventory())
+            case api.ShareImage():
+                return check_result(request, (await images.share(request.image, on_progress)).summarize())
+            case api.FetchImage():
+                return check_result(request, (await images.fetch(request, on_progress)).summarize())
+            case api.GetImageProvenance():
+                return check_result(request, await images.find_provenance(request.image))
+            case api.ResolveDigest():
+                digest = await self._engine.resolve_digest(request.image, request.username, request.password)
+                return check_result(request, api.ResolvedDigest(digest))
+            case api.MarkImagesUsed():
+                images.mark_used(request.digests)
+                return check_result(request, Done())
+            case api.ReleaseImage():
+                return check_result(request, api.ImageRemoval(await images.release(request.digest)))
+            case api.ListUnusedImages():
+                return check_result(request, api.UnusedImages(tuple(await images.list_unused())))
+            case api.RemoveUnusedImage():
+                return check_result(request, api.ImageRemoval(await self._engine.remove_unused_image(request.image)))
+            case _:
+                assert_never(request)
+
+    async def _handle_volume_request(self, request: api.VolumeRequest) -> object:
+        async with self._locks.hold(request):
+            match request:
+                case api.SendVolume():
+                    return check_result(request, await self._migration.send(request))
+                case api.ReceiveVolume():
+                    return check_result(request, await self._migration.receive(request))
+                case api.CleanUpMove():
+                    return check_result(request, await self._migration.clean_up(request))
+                case api.SendSnapshot():
+                    return check_result(request, await self._replication.send(request))
+                case api.ReceiveSnapshot():
+                    return check_result(request, await self._replication.receive(request))
+                case api.ActivateReplicas():
+                    return check_result(request, await self._failover.activate_replicas(request))
+                case api.QuarantineVolume():
+                    return check_result(request, await self._failover.quarantine(request))
+                case _:
+                    assert_never(request)
+
+    async def _build_inventory(self) -> api.ImageInventory:
+        images = tuple([image.summarize() for image in await self._images.list_images()])
+        directory = await self._images.get_engine_directory()
+        return api.ImageInventory(images, self._port, directory, is_disk_full(directory))

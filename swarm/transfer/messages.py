@@ -1,0 +1,329 @@
+"""Requests from the daemon to the transfer process, and their results.
+
+Each request names its result type in its base class, and is answered with that result or with a `Failure`. To add a request,
+define it here, add it to `AnyTransferRequest`, and handle it in `dispatch.py`; mypy reports a missing handler or a wrong result.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import ClassVar, Generic, TypeAlias, TypeVar
+
+from attrs import field, frozen
+
+from swarm.model.volume_markers import Generation
+
+R = TypeVar("R")
+
+
+class TransferRequest(Generic[R]):
+    """A request whose successful result has the type R."""
+
+    __slots__ = ()
+
+    is_cancelled_with_caller: ClassVar[bool] = False
+    """Whether the process must stop working on the request once the daemon stops waiting for it."""
+
+
+@frozen
+class Done:
+    """The result of a request that returns no value."""
+
+
+class FailureKind(Enum):
+    """Tells the daemon whether and how to retry a request."""
+
+    TEMPORARY = "temporary"
+    """Any failure without a more specific kind. A later attempt may succeed."""
+    IMAGE_NOT_FOUND = "image-not-found"
+    NO_SPACE = "no-space"
+    """An image does not fit on the disk."""
+    UNREACHABLE = "unreachable"
+    """No node that has the image accepts connections."""
+    ENGINE_REFUSED = "engine-refused"
+    VOLUME_IN_USE = "volume-in-use"
+    REPLICA_GONE = "replica-gone"
+    UNKNOWN_TOKEN = "unknown-token"
+    """The source does not know the transfer token, usually because the leader's task has not reached it yet."""
+    PAUSE_TOO_LONG = "pause-too-long"
+    """A replication round was abandoned, and a retry would pause the containers for too long again."""
+
+
+@frozen
+class Failure:
+    """The outcome of a request that failed."""
+
+    kind: FailureKind
+    text: str
+
+    @classmethod
+    def from_error(cls, kind: FailureKind, error: Exception) -> Failure:
+        """Describe an exception. The text is never empty, because an empty error in a report to the leader means success."""
+        return cls(kind, str(error) or type(error).__name__)
+
+
+# --- images --------------------------------------------------------------------------------------------------------
+@frozen
+class ImageSummary:
+    """An image that other nodes can fetch from this one."""
+
+    digest: str
+    name: str
+    id: str
+    """The image ID in this node's engine."""
+    size_bytes: int
+    is_fetched: bool = False
+    """Whether the image came from another node, rather than being built, loaded or pulled here."""
+    used_at: float = 0.0
+    """When the image arrived or was last needed, in seconds since the epoch."""
+
+
+@frozen
+class ImageInventory:
+    """The images that this node can serve, and the state of the disk that holds them."""
+
+    images: tuple[ImageSummary, ...]
+    port: int
+    """The TCP port on which other nodes reach the transfer process."""
+    engine_directory: str
+    is_disk_full: bool
+
+
+@frozen
+class ImageProvenance:
+    """Describes where a local image came from."""
+
+    is_built: bool | None
+    """Whether the image was built on this machine; None if the engine does not say."""
+    registry_digests: tuple[str, ...]
+    shared_digest: str
+    """The digest under which other nodes can already fetch the image; empty if it is not shared."""
+
+
+@frozen
+class ResolvedDigest:
+    """The digest that a registry has for an image name."""
+
+    digest: str
+
+
+@frozen
+class UnusedImage:
+    """A local image that no container uses."""
+
+    id: str
+    names: tuple[str, ...]
+    """Its tags and digest references, except those that swarm added."""
+    size_bytes: int
+
+
+@frozen
+class UnusedImages:
+    """All local images that no container uses."""
+
+    images: tuple[UnusedImage, ...]
+
+
+@frozen
+class ImageRemoval:
+    """The outcome of an attempt to remove an image."""
+
+    is_removed: bool
+    """False if a container still needs the image."""
+
+
+@frozen
+class GetImageInventory(TransferRequest[ImageInventory]):
+    """List the images that this node can serve. This request does not count as work, so it does not keep the process awake."""
+
+
+@frozen
+class ShareImage(TransferRequest[ImageSummary]):
+    """Make a local image available to other nodes."""
+
+    image: str
+
+
+@frozen
+class FetchImage(TransferRequest[ImageSummary]):
+    """Fetch an image from other nodes into the local engine."""
+
+    image: str
+    """`NAME@DIGEST`."""
+    holders: tuple[str, ...]
+    """host:port of the nodes that have the image."""
+    own_address: str
+    """host:port at which other nodes reach this one."""
+    assigns_name: bool = True
+    """Whether to tag the image as NAME. If not, it gets only its immutable `swarm.invalid/` name."""
+
+
+@frozen
+class GetImageProvenance(TransferRequest[ImageProvenance]):
+    """Find out where a local image came from."""
+
+    image: str
+
+
+@frozen
+class ResolveDigest(TransferRequest[ResolvedDigest]):
+    """Look up an image's digest in its registry."""
+
+    image: str
+    username: str
+    password: str = field(repr=False)
+
+
+@frozen
+class MarkImagesUsed(TransferRequest[Done]):
+    """Record that these images are needed now, which postpones their garbage collection."""
+
+    digests: tuple[str, ...]
+
+
+@frozen
+class ReleaseImage(TransferRequest[ImageRemoval]):
+    """Stop serving an image, and remove the names that swarm gave it."""
+
+    digest: str
+
+
+@frozen
+class ListUnusedImages(TransferRequest[UnusedImages]):
+    """List all local images that no container uses, wherever they came from."""
+
+
+@frozen
+class RemoveUnusedImage(TransferRequest[ImageRemoval]):
+    """Remove an image and all of its names."""
+
+    image: UnusedImage
+
+
+# --- volumes -------------------------------------------------------------------------------------------------------
+@frozen
+class ReplicaReceived:
+    """The result of a replication round."""
+
+    age_s: float
+    """The time since the snapshot was taken."""
+    paused_s: float
+    """How long the source's containers were paused."""
+
+
+@frozen
+class VolumeQuarantined:
+    """The result of `QuarantineVolume`."""
+
+    name: str
+    """The volume that now holds the data; empty if there was no data to quarantine."""
+
+
+@frozen
+class SendVolume(TransferRequest[Done]):
+    """On the source of a move, serve a volume to the node that presents the transfer token. Returns at once."""
+
+    volume: str
+    token: str = field(repr=False)
+    generation: Generation | None = None
+    """The generation whose primary the volume must be; None if the volume has no marker."""
+    successor: str = ""
+    """The token of the generation that the move will start; empty if the leader keeps no generations."""
+    services: tuple[str, ...] | None = None
+    """IDs of the services that the move stops. Any other container on the volume blocks the move. None skips the check."""
+
+
+@frozen
+class ReceiveVolume(TransferRequest[Done]):
+    """On the target of a move, receive the data that has changed since the previous pass."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True  # it would otherwise write to a volume that has a new use by then
+
+    volume: str
+    token: str = field(repr=False)
+    source: str
+    """host:port of the sending node."""
+    is_final: bool = False
+    """Whether the service has stopped, so that this pass completes the move."""
+    generation: Generation | None = None
+    successor: str = ""
+
+
+@frozen
+class CleanUpMove(TransferRequest[Done]):
+    """On the target of a finished or aborted move, delete the temporary data."""
+
+    volume: str
+
+
+@frozen
+class SendSnapshot(TransferRequest[Done]):
+    """On the source of a replication round, serve one snapshot of a group of volumes. Returns at once."""
+
+    volumes: tuple[str, ...]
+    token: str = field(repr=False)
+    """The transfer token, which is also the snapshot's ID."""
+    target: str
+    """The ID of the receiving node."""
+    generations: dict[str, Generation | None] = field(factory=dict)
+    """Maps each volume to the generation whose primary it must be. Empty if the leader keeps no generations."""
+
+
+@frozen
+class ReceiveSnapshot(TransferRequest[ReplicaReceived]):
+    """On the target of a replication round, receive a snapshot and store it as a replica of each volume."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True  # as for `ReceiveVolume`
+
+    volumes: tuple[str, ...]
+    token: str = field(repr=False)
+    source: str
+    """host:port of the sending node."""
+    base: str = ""
+    """The ID of the previous snapshot, whose unchanged files are reused; empty in the first round."""
+    generations: dict[str, Generation | None] = field(factory=dict)
+
+
+@frozen
+class ActivateReplicas(TransferRequest[Done]):
+    """In a failover, make the replicas of one snapshot the live data of their volumes."""
+
+    volumes: tuple[str, ...]
+    snapshot: str
+    date: str
+    """Used in the name of any displaced data, such as `2026-12-24`."""
+    successors: tuple[str, ...] = ()
+    """For each volume, the token of the generation that the failover starts. Empty if the leader keeps no generations."""
+
+
+@frozen
+class QuarantineVolume(TransferRequest[VolumeQuarantined]):
+    """On a node that returns after a failover, move a volume's outdated data to another volume."""
+
+    volume: str
+    name: str
+    """The preferred name of the new volume."""
+    generation_token: str = ""
+    """Only data of this generation is quarantined. If empty, only unmarked data is."""
+
+
+ImageRequest: TypeAlias = (
+    GetImageInventory
+    | ShareImage
+    | FetchImage
+    | GetImageProvenance
+    | ResolveDigest
+    | MarkImagesUsed
+    | ReleaseImage
+    | ListUnusedImages
+    | RemoveUnusedImage
+)
+VolumeRequest: TypeAlias = (
+    SendVolume | ReceiveVolume | CleanUpMove | SendSnapshot | ReceiveSnapshot | ActivateReplicas | QuarantineVolume
+)
+AnyTransferRequest: TypeAlias = ImageRequest | VolumeRequest
+
+
+def check_result(request: TransferRequest[R], result: R) -> R:
+    """Return `result` unchanged. Calling this makes mypy verify that a handler returns its request's result type."""
+    return result

@@ -1,0 +1,27 @@
+"""Names of the files in the transfer process's state directory, and the threshold for a full disk."""
+
+from __future__ import annotations
+
+import os
+
+CATALOG_FILE = "images.json"
+"""Lists the images that this node can serve."""
+REGISTRY_FILE = "registry.json"
+"""Holds the port and the password of the loopback registry."""
+REMOVED_NODES_FILE = "removed.json"
+"""Lists the removed nodes. It applies from the daemon's start until a leader sends a new list."""
+PAUSED_FILE = "paused.json"
+"""Lists the containers that are paused for a snapshot, so that the next process can unpause them if this one is killed."""
+BLOBS_DIRECTORY = "layers"
+
+FULL_FRACTION = 0.85
+"""When more than this fraction of a disk is used, cached blobs and unneeded images are deleted without the usual delay."""
+
+
+def is_disk_full(directory: str) -> bool:
+    """Return whether the disk that holds `directory` is nearly full, or False if the directory is inaccessible."""
+    try:
+        space = os.statvfs(directory)
+    except OSError:
+        return False
+    return space.f_bavail < (1 - FULL_FRACTION) * space.f_blocks

@@ -1,0 +1,64 @@
+"""Locking and error handling for volume requests. The simulator runs its own handlers through the same code."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import TypeVar
+
+import trio
+
+from swarm.http.docker_client import EngineError
+from swarm.ports.storage.kept_copies import PauseTooLong
+from swarm.ports.storage.tree_copy import CopyBroken
+from swarm.ports.storage.volume_storage import ReplicaGone, VolumeInUse
+from swarm.transfer import messages as api
+from swarm.transfer.messages import Failure, FailureKind
+
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+
+class UnknownTransferToken(CopyBroken):
+    """The source does not know the transfer token, usually because the leader's task has not reached it yet."""
+
+
+FAILURE_KINDS: dict[type[Exception], FailureKind] = {
+    VolumeInUse: FailureKind.VOLUME_IN_USE,
+    ReplicaGone: FailureKind.REPLICA_GONE,
+    UnknownTransferToken: FailureKind.UNKNOWN_TOKEN,
+    PauseTooLong: FailureKind.PAUSE_TOO_LONG,
+}
+"""Any other expected error is `FailureKind.TEMPORARY`."""
+
+
+async def catch_volume_errors(handler: Callable[[Q], Awaitable[R]], request: Q) -> R | Failure:
+    """Call a handler and return its result, or a `Failure` if it raises an expected error."""
+    try:
+        return await handler(request)
+    except (CopyBroken, EngineError, OSError) as error:
+        return Failure.from_error(FAILURE_KINDS.get(type(error), FailureKind.TEMPORARY), error)
+
+
+def list_volumes(request: api.VolumeRequest) -> list[str]:
+    """Return the sorted names of the volumes that a request affects."""
+    if isinstance(request, api.SendSnapshot | api.ReceiveSnapshot | api.ActivateReplicas):
+        return sorted(request.volumes)
+    return [request.volume]
+
+
+class VolumeLocks:
+    """Lets only one request at a time write to a volume. Even a cancelled request may still be writing in a thread."""
+
+    def __init__(self) -> None:
+        self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+
+    @asynccontextmanager
+    async def hold(self, request: api.VolumeRequest) -> AsyncIterator[None]:
+        """Lock the volumes that a request writes to. A request to send only reads, and takes no lock."""
+        async with AsyncExitStack() as stack:
+            if not isinstance(request, api.SendVolume | api.SendSnapshot):
+                for name in list_volumes(request):  # in sorted order, which rules out deadlock
+                    await stack.enter_async_context(self._locks[name])
+            yield

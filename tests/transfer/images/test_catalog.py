@@ -1,0 +1,31 @@
+"""The catalog file keeps its released format."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarm.transfer.images.catalog import ImageCatalog
+
+RELEASED = (
+    '[{"digest": "sha256:a", "name": "app:1", "id": "id", "size_bytes": 3, "layers": {"sha256:b": 3}, '
+    '"is_brought": true, "used_at": 1.5, "manifests": {"sha256:a": "{}"}, "made": "sha256:c"}]'
+)
+
+
+def test_released_file_is_read_and_rewritten_unchanged(tmp_path: Path) -> None:
+    path = tmp_path / "images.json"
+    path.write_text(RELEASED)
+    catalog = ImageCatalog(path)
+    entry = catalog.find("sha256:c")
+    assert entry is not None and entry.is_fetched and entry.local_digest == "sha256:c"
+    path.unlink()
+    catalog.put(entry)
+    assert path.read_text() == RELEASED
+
+
+@pytest.mark.parametrize("text", ["", "null", "[1]", "[[5]]", '["a"]', "[{}]"])
+def test_damaged_file_counts_as_empty(text: str, tmp_path: Path) -> None:
+    (tmp_path / "images.json").write_text(text)
+    assert not ImageCatalog(tmp_path / "images.json").entries
