@@ -11,7 +11,7 @@ import trio
 from swarm.ports.network.net import DialError, Transport
 from swarm.runtime.actor import Actor
 from swarm.wire.routing.links import Links
-from swarm.wire.websocket.doorway import Doorway
+from swarm.wire.websocket.handshake_limiter import Doorway
 
 ACCEPT_RETRY_S = 0.1
 """Seconds until the next attempt when this process has no descriptors left: open connections must end first."""

@@ -18,7 +18,7 @@ from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.state_dir import StateDir
 from swarm.wire.signer import Ask, check_urls, issue
-from swarm.wire.websocket.trial import refusal
+from swarm.wire.websocket.handshake_check import refusal
 
 
 async def new_cluster_outside(

@@ -22,8 +22,8 @@ from swarm.ports.network.net import DialError, Listener, Transport, TransportClo
 from swarm.runtime.passes import PassGate, PassQueue
 from swarm.wire.addresses import split_address
 from swarm.wire.mux.frames import ANONYMOUS_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX, NODE_MESSAGE_BYTES_MAX
-from swarm.wire.websocket.doorway import Doorway
-from swarm.wire.websocket.reasons import handshake_reason, os_reason
+from swarm.wire.websocket.error_messages import handshake_reason, os_reason
+from swarm.wire.websocket.handshake_limiter import Doorway
 from swarm.wire.websocket.streams import RECEIVE_BYTES, ByteStream, Streams, TcpStreams
 from swarm.wire.websocket.tls import client_context, drops_root, explain, peer_of_stream, server_context
 from swarm.wire.websocket.tls_stream import TlsStream

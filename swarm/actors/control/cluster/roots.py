@@ -25,7 +25,7 @@ from swarm.ports.entropy import Entropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.roots import RootView, RotateRoot, RotationView, WaitingFor
 from swarm.wire.signer import check_urls
-from swarm.wire.websocket.trial import refusal
+from swarm.wire.websocket.handshake_check import refusal
 
 GRACE_S_MIN = 60.0
 """Seconds: a node whose daemon restarts must not lose its place in the cluster."""

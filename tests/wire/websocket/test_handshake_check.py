@@ -6,7 +6,7 @@ import pytest
 
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
-from swarm.wire.websocket.trial import refusal
+from swarm.wire.websocket.handshake_check import refusal
 from tests.wire.certs import DAY_S, TestCluster
 
 HERE, ELSEWHERE = TestCluster(), TestCluster("cluster-b")

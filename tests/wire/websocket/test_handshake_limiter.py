@@ -7,7 +7,7 @@ from typing import Any
 
 import trio
 
-from swarm.wire.websocket.doorway import PATIENCE_S, Doorway
+from swarm.wire.websocket.handshake_limiter import PATIENCE_S, Doorway
 
 
 async def test_who_says_nothing_gives_way_to_who_waits(autojump_clock: Any) -> None:

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from swarm.ports.network.free_ports import free_port
-from swarm.wire.websocket.reasons import os_reason
+from swarm.wire.websocket.error_messages import os_reason
 from swarm.wire.websocket.tls import explain
 
 
