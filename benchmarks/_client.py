@@ -19,9 +19,9 @@ from swarm.ca.credentials import Credentials
 from swarm.runtime.errors import ErrorCode
 from swarm.wire.mux.frames import ASK, END, FAIL, HELLO, MESSAGE_BYTES_MAX, OPEN, PING, VERSION
 from swarm.wire.registry import Lane
-from swarm.wire.websocket.frames import Splitter
+from swarm.wire.websocket.frames import FrameParser
 from swarm.wire.websocket.net import RESOURCE
-from swarm.wire.websocket.tls import client_context
+from swarm.wire.websocket.tls import make_client_context
 
 READ_BYTES = 256 * 1024
 ASK_S = 120.0
@@ -38,9 +38,9 @@ class Client:
         host, port = address.split(":")
         plain = socket.create_connection((host, int(port)))
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._socket = client_context(credentials, anonymous=False).wrap_socket(plain)
+        self._socket = make_client_context(credentials, anonymous=False).wrap_socket(plain)
         self._frames = FrameProtocol(True, [])
-        self._splitter = Splitter(from_client=False, limit=MESSAGE_BYTES_MAX)
+        self._splitter = FrameParser(from_client=False, limit=MESSAGE_BYTES_MAX)
         self._next = 1
         self._upgrade(address)
         self._send([(HELLO, VERSION, f"bench-{time.monotonic_ns()}", Lane.CALLS.value)])

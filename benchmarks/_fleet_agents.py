@@ -42,7 +42,7 @@ from swarm.wire.mux.frames import ASK, END, FAIL, ITEM, OPEN, STREAM
 from swarm.wire.routing.links import Links
 from swarm.wire.websocket.net import WebsocketNet
 from swarm.wire.websocket.streams import TcpStreams
-from swarm.wire.websocket.tls import client_context
+from swarm.wire.websocket.tls import make_client_context
 
 TIMEOUT_S = 60.0
 AT_ONCE = 32
@@ -120,7 +120,7 @@ class Fleet:
     async def connect(self) -> None:
         """Open all sessions. They last until the nursery ends."""
         self.nursery.start_soon(self._beat)
-        door = Door(self.address, client_context(self.members[0].credentials, anonymous=False))
+        door = Door(self.address, make_client_context(self.members[0].credentials, anonymous=False))
         async with trio.open_nursery() as nursery:
             for member in self.members:
                 nursery.start_soon(self._connect, door, member)

@@ -15,15 +15,17 @@ from wsproto import ConnectionType, WSConnection
 from wsproto.events import Request
 
 from swarm.ca.credentials import Credentials
+from swarm.ports.entropy import SystemEntropy
 from swarm.wire.addresses import split_address
 from swarm.wire.mux.frames import GO_AWAY, HELLO, MESSAGE_BYTES_MAX, PING, VERSION
 from swarm.wire.registry import Lane
-from swarm.wire.websocket.frames import Splitter, message_head
+from swarm.wire.websocket.frames import FrameParser, MaskingKeys, encode_frame
 from swarm.wire.websocket.net import RESOURCE
 from swarm.wire.websocket.tls import load_identity
 from swarm.wire.websocket.tls_stream import TlsStream
 
 HEAD_END = b"\r\n\r\n"
+MASKING_KEYS = MaskingKeys(SystemEntropy())
 
 
 class LinkClosed(Exception):
@@ -68,7 +70,7 @@ class Link:
 
     def __init__(self, stream: TlsStream, rest: bytes) -> None:
         self._stream = stream
-        self._splitter = Splitter(from_client=False, limit=MESSAGE_BYTES_MAX)
+        self._splitter = FrameParser(from_client=False, limit=MESSAGE_BYTES_MAX)
         if rest:
             self._splitter.feed(rest)
 
@@ -76,7 +78,7 @@ class Link:
         """Send frames as one message. Raises `LinkClosed`."""
         data = msgpack.packb(frames)
         try:
-            await self._stream.send(message_head(len(data), from_client=True) + data)
+            await self._stream.send(b"".join(encode_frame(data, MASKING_KEYS.draw())))
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             raise LinkClosed(str(error)) from error
 

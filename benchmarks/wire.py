@@ -36,7 +36,7 @@ from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import open_links
 from swarm.wire.routing.router import Router, open_router
 from swarm.wire.websocket.net import RECEIVE_BYTES, open_net
-from swarm.wire.websocket.tls import client_context, server_context
+from swarm.wire.websocket.tls import make_client_context, make_server_context
 
 CLUSTER = "bench"
 ROUNDS = scaled(9, 1)
@@ -111,7 +111,7 @@ async def serve(credentials: Credentials) -> None:
                 bare,
                 "127.0.0.1",
                 0,
-                server_context(credentials),
+                make_server_context(credentials),
                 receive_buffer_size=RECEIVE_BYTES,
             )
         )
@@ -124,7 +124,7 @@ async def serve(credentials: Credentials) -> None:
 
 async def measure(credentials: Credentials, address: str, port: int) -> None:
     """The asking process."""
-    context: ssl.SSLContext = client_context(credentials, anonymous=False)
+    context: ssl.SSLContext = make_client_context(credentials, anonymous=False)
     async with (
         open_net(credentials) as net,
         trio.open_nursery() as nursery,

@@ -11,7 +11,7 @@ import trio
 from swarm.ports.network.net import DialError, Transport
 from swarm.runtime.actor import Actor
 from swarm.wire.routing.links import Links
-from swarm.wire.websocket.handshake_limiter import Doorway
+from swarm.wire.websocket.handshake_limiter import HandshakeLimiter
 
 ACCEPT_RETRY_S = 0.1
 """Seconds until the next attempt when this process has no descriptors left: open connections must end first."""
@@ -57,24 +57,24 @@ class AcceptingActor(Actor):
         try:
             async with self._open() as listener:
                 self._bound.set()
-                doorway = Doorway(self._pending_max)
+                limiter = HandshakeLimiter(self._pending_max)
                 while True:
-                    await doorway.place()
+                    await limiter.acquire()
                     try:
                         transport = await listener.accept()
                     except OSError:
-                        doorway.give_back()
+                        limiter.release()
                         await trio.sleep(ACCEPT_RETRY_S)
                         continue
-                    self.job(self._accept, transport, doorway)
+                    self.job(self._accept, transport, limiter)
         except DialError as error:
             self._failure = error
         finally:
             self._bound.set()
             self._unbound.set()
 
-    async def _accept(self, transport: Transport, doorway: Doorway) -> None:
-        with doorway.within() as scope:
+    async def _accept(self, transport: Transport, limiter: HandshakeLimiter) -> None:
+        with limiter.track_handshake() as scope:
             await self._links.accept(transport)
         if scope.cancelled_caught:
             await transport.aclose()

@@ -20,7 +20,7 @@ from swarm.http.server import Server
 from swarm.http.values import Answer, HttpRequest
 from swarm.transfer.channel import ConfigFrame
 from swarm.wire.addresses import split_address
-from swarm.wire.websocket.tls import client_context, drops_root, peer_of_stream, server_context
+from swarm.wire.websocket.tls import drops_root, identify_peer, make_client_context, make_server_context
 from swarm.wire.websocket.tls_stream import TlsStream
 
 HANDSHAKE_TIMEOUT_S = 10.0
@@ -56,8 +56,8 @@ class PeerEndpoint:
         """Apply new credentials and a new list of removed nodes, and disconnect the peers that are no longer trusted."""
         credentials = Credentials(config.certificate_pem, config.key_pem, config.root_pem)
         self._cluster_id = config.cluster_id
-        self._server_context = server_context(credentials)
-        self._client_context = client_context(credentials, anonymous=False)
+        self._server_context = make_server_context(credentials)
+        self._client_context = make_client_context(credentials, anonymous=False)
         self._removed_nodes = frozenset(config.removed_nodes)
         is_root_dropped, self._root_pem = drops_root(self._root_pem, config.root_pem), config.root_pem
         for raw, node_id in [*self._connections.items()]:
@@ -100,7 +100,7 @@ class PeerEndpoint:
         self._connections[raw] = ""
         try:
             await stream.do_handshake()
-            peer = peer_of_stream(stream.session)
+            peer = identify_peer(stream.session)
             self._connections[raw] = peer.node_id
             is_member = peer.role in NODE_ROLES and peer.cluster_id == self._cluster_id
             is_trusted = is_member and peer.node_id not in self._removed_nodes

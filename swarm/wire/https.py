@@ -9,7 +9,7 @@ import trio
 
 from swarm.ca.credentials import Credentials
 from swarm.http.client import BadAnswer, fetch, read
-from swarm.wire.websocket.tls import client_context
+from swarm.wire.websocket.tls import make_client_context
 
 TIMEOUT_S = 5.0
 ANSWER_BYTES_MAX = 256 * 1024
@@ -27,7 +27,7 @@ async def post(url: str, body: bytes, credentials: Credentials) -> bytes:
     """
     parts = urlsplit(url)
     host = parts.hostname or ""
-    context = client_context(credentials, anonymous=not credentials.certificate_pem)
+    context = make_client_context(credentials, anonymous=not credentials.certificate_pem)
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # this server is not ours
     context.check_hostname = True
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")

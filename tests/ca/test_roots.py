@@ -16,7 +16,7 @@ from swarm.ca import certificates as pki
 from swarm.ca import roots
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
-from swarm.wire.websocket.tls import client_context, peer_of_stream, server_context
+from swarm.wire.websocket.tls import identify_peer, make_client_context, make_server_context
 
 NOW = time.time()  # OpenSSL reads the machine's clock
 SERIAL = bytes(pki.SERIAL_RANDOM_BYTES)
@@ -74,18 +74,18 @@ def node(root: bytes, root_key: bytes, trusted: bytes, link: bytes = b"", id: st
 def shake(one: Credentials, other: Credentials, *, strictly: bool = False) -> tuple[str, str]:
     """Whom each side of a real TLS handshake found at the other end."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    context = client_context(one, anonymous=False)
+    context = make_client_context(one, anonymous=False)
     if strictly:
         context.verify_flags |= ssl.VERIFY_X509_STRICT
     client = context.wrap_bio(back, there)
-    server = server_context(other).wrap_bio(there, back, server_side=True)
+    server = make_server_context(other).wrap_bio(there, back, server_side=True)
     for _ in range(4):
         for side in (client, server):
             try:
                 side.do_handshake()
             except ssl.SSLWantReadError:
                 pass
-    return peer_of_stream(client).node_id, peer_of_stream(server).node_id
+    return identify_peer(client).node_id, identify_peer(server).node_id
 
 
 def test_programs_that_check_certificates_strictly_accept_the_new_root_through_the_old_one() -> None:

@@ -37,7 +37,7 @@ from swarm.wire.messages.control import CreateService, GetCluster
 from swarm.wire.messages.dispatcher import NodeHeartbeat, NodeHeartbeatReply
 from swarm.wire.mux import frames
 from swarm.wire.registry import declared
-from swarm.wire.websocket.frames import FramingError, Skipper, Splitter, message_head
+from swarm.wire.websocket.frames import FrameParser, FrameSkipper, FramingError, encode_frame
 from tests.docker_api.fields.test_service import FULL, NAMES
 from tests.fuzz.trial import Decoder
 
@@ -74,14 +74,18 @@ def _reply(data: bytes) -> None:
     decode_reply(what, data[2:])
 
 
+def _make_masked_frame(message: bytes) -> bytes:
+    return b"".join(encode_frame(message, b"mask"))
+
+
 def _websocket(data: bytes) -> None:
-    splitter = Splitter(from_client=True, limit=1 << 20)
+    splitter = FrameParser(from_client=True, limit=1 << 20)
     for at in range(0, len(data), 700):
         splitter.feed(data[at : at + 700])
 
 
 def _skipped(data: bytes) -> None:
-    skipper = Skipper()
+    skipper = FrameSkipper()
     for at in range(0, len(data), 7):
         skipper.feed(data[at : at + 7])
 
@@ -176,9 +180,9 @@ DECODERS: Final = (
         "websocket",
         _websocket,
         (FramingError,),
-        (message_head(5, from_client=True) + b"hello", message_head(300, from_client=True) + bytes(300)),
+        (_make_masked_frame(b"hello"), _make_masked_frame(bytes(300))),
     ),
-    Decoder("websocket-refused", _skipped, (), (message_head(5, from_client=True) + b"hello\x88\x80abcd",)),
+    Decoder("websocket-refused", _skipped, (), (_make_masked_frame(b"hello") + b"\x88\x80abcd",)),
     Decoder(
         "raft",
         raft.decode,

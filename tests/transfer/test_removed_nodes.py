@@ -15,7 +15,7 @@ from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
 from swarm.transfer.volumes.migration import MIGRATION_PATH
 from swarm.transfer.volumes.replication import REPLICATION_PATH
-from swarm.wire.websocket.tls import client_context
+from swarm.wire.websocket.tls import make_client_context
 from tests.wire.certs import TestCluster
 
 pytestmark = pytest.mark.integration
@@ -37,7 +37,7 @@ async def serve(process: TransferProcess) -> AsyncGenerator[None, None]:
 
 @asynccontextmanager
 async def connect(port: int, node_id: str) -> AsyncGenerator[trio.abc.Stream, None]:
-    context = client_context(CLUSTER.credentials(node_id, PeerRole.WORKER), anonymous=False)
+    context = make_client_context(CLUSTER.credentials(node_id, PeerRole.WORKER), anonymous=False)
     async with await trio.open_tcp_stream("127.0.0.1", port) as raw:
         yield trio.SSLStream(raw, context)
 

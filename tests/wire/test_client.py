@@ -329,7 +329,7 @@ def test_a_daemon_that_takes_no_connections_is_named(path: str, monkeypatch: pyt
 
 async def test_silent_connections_hold_up_nobody_for_long(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """64 of them kept every command of the machine waiting until they were given up for saying nothing."""
-    monkeypatch.setattr(handshake_limiter, "PATIENCE_S", 0.3)
+    monkeypatch.setattr(handshake_limiter, "GRACE_PERIOD_S", 0.3)
     monkeypatch.setattr(links, "HELLO_S", 3600)
     async with daemon(path):
         silent = [socket.socket(socket.AF_UNIX) for _ in range(PENDING_MAX)]

@@ -18,7 +18,7 @@ from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.state_dir import StateDir
 from swarm.wire.signer import Ask, check_urls, issue
-from swarm.wire.websocket.handshake_check import refusal
+from swarm.wire.websocket.handshake_check import find_handshake_error
 
 
 async def new_cluster_outside(
@@ -44,6 +44,6 @@ async def new_cluster_outside(
         serial = entropy.bytes(SERIAL_RANDOM_BYTES)
         leaf = await issue(cluster, make_request(key), node_id, PeerRole.MANAGER, now, serial, ask)
         credentials = Credentials(leaf, key, root)
-        if why := refusal(credentials, credentials):
+        if why := find_handshake_error(credentials, credentials):
             raise unusable_root(f"nodes would refuse what {url} signs: {why}")
     return keep_founded(state, settings, cluster_id, node_id, credentials, b"", now)

@@ -1,1 +1,1 @@
-"""How bytes travel: TLS, websocket frames, and limits for connections that are not identified yet."""
+"""The transport between nodes: binary websocket messages over mutual TLS."""

@@ -1,4 +1,4 @@
-"""Explains to the user why a connection failed, and what to do."""
+"""Turns connection failures into error messages that tell the user what to do."""
 
 from __future__ import annotations
 
@@ -7,22 +7,27 @@ import os
 import trio_websocket
 
 
-def handshake_reason(refused: BaseException | None, *, is_user: bool = False) -> str:
-    """Return why the handshake after TLS failed. `is_user` means that this side has a user's login."""
-    if isinstance(refused, trio_websocket.ConnectionRejected):
-        return f"it answers as a web server (status {refused.status_code}), not as swarm"
-    if refused is None and is_user:
+def explain_upgrade_error(error: BaseException | None, *, is_user: bool = False) -> str:
+    """Return why the websocket handshake failed after TLS had succeeded.
+
+    `error` is None if the server simply closed the connection. `is_user` means that the client has a user's login
+    rather than a node's certificate.
+    """
+    if isinstance(error, trio_websocket.ConnectionRejected):
+        return f"it answers as a web server (status {error.status_code}), not as swarm"
+    if error is None and is_user:
         return "it closed the connection after the TLS handshake: this login has ended, or the manager is stopping"
-    if refused is None:
+    if error is None:
         return (
-            "it closed the connection after the TLS handshake: it refuses this node's certificate (from another "
+            "it closed the connection after the TLS handshake: it rejected this node's certificate (from another "
             "cluster, or expired), or it is stopping"
         )
-    return f"the handshake failed: {refused or type(refused).__name__}"
+    return f"the handshake failed: {error or type(error).__name__}"
 
 
-def os_reason(error: OSError) -> str:
-    """Why the machine could not connect or listen, with advice where there is some."""
+def explain_os_error(error: OSError) -> str:
+    """Return why connecting or listening failed, followed by advice for common errors."""
+    # Trio tries every address of a host and reports the failures as a group. The first one is representative.
     causes = [cause for cause in getattr(error.__cause__, "exceptions", ()) if isinstance(cause, OSError)]
     error = causes[0] if causes else error
     name = type(error).__name__
@@ -38,7 +43,7 @@ _ADVICE = {
     "PermissionError": "ports below 1024 need privileges; choose another with --listen",
 }
 _ADVICE_BY_TEXT = {
-    "Address already in use": "another program has the port; choose another with --listen",
+    "Address already in use": "another program is using the port; choose another with --listen",
     "Cannot assign requested address": "this machine has no such address; choose an address of this machine with --listen",
     "No route to host": "check the network between the machines",
     "Network is unreachable": "check the network between the machines",

@@ -1,7 +1,8 @@
-"""Converts binary messages to and from a websocket's bytes (RFC 6455, section 5). Sans-IO.
+"""Encodes and parses websocket data frames (RFC 6455, section 5), without any I/O.
 
-Only data frames are built and parsed here. Control frames (ping, pong, close) are set aside, byte for byte, for the
-library that made the handshake. The library's general code costs forty times as much per message.
+Control frames (ping, pong, close) are validated here and then passed unchanged to trio-websocket, which answers them.
+Data frames bypass that library because its general-purpose code is slower; `docs/design/wire.md` has the measurements.
+No extension is ever negotiated, and only binary messages are accepted.
 """
 
 from __future__ import annotations
@@ -10,201 +11,238 @@ from collections import deque
 
 from wsproto.frame_protocol import XorMaskerSimple
 
+from swarm.ports.entropy import Entropy
+
+# Bits of the first and second header bytes (section 5.2).
 FIN = 0x80
 RESERVED = 0x70
 OPCODE = 0x0F
 MASKED = 0x80
 LENGTH = 0x7F
-LENGTH_IN_2 = 126
-LENGTH_IN_8 = 127
-KEY_BYTES = 4
-NO_KEY = bytes(KEY_BYTES)
-"""The key that leaves every byte unchanged.
-
-Section 5.3 wants a random key, so that no proxy can mistake a browser script's data for a request (10.3). Inside TLS
-between two nodes there is no such proxy, and masking took most of the time of a 64 KiB message.
-"""
-SHORT_BYTES = 1024
-"""Payloads up to this size are unmasked as one number.
-
-That takes half the library's time at 300 bytes, but twice its time at 64 KiB.
-"""
+# Values of the 7-bit length that announce an extended length.
+LENGTH_16_BIT = 126
+LENGTH_64_BIT = 127
 
 CONTINUATION, TEXT, BINARY, CLOSE, PONG = 0x0, 0x1, 0x2, 0x8, 0xA
 
+# Close codes (section 7.4.1).
 PROTOCOL_ERROR = 1002
-UNACCEPTABLE = 1003
-POLICY = 1008
-TOO_LARGE = 1009
+UNSUPPORTED_DATA = 1003
+POLICY_VIOLATION = 1008
+MESSAGE_TOO_BIG = 1009
+
+KEY_BYTES = 4
+KEYS_PER_BATCH = 256
+ZERO_KEY = bytes(KEY_BYTES)
+"""The masking key that leaves a payload unchanged. Clients of earlier releases use it for every frame."""
+INTEGER_XOR_BYTES_MAX = 1024
+"""Payloads up to this size are masked as one big integer, which takes half of wsproto's time at 300 bytes but twice
+its time at 64 KiB."""
+MASK_CHUNK_BYTES = 64 * 1024
+"""Larger payloads are masked in chunks of this size, because wsproto makes several passes and copies."""
 
 
 class FramingError(Exception):
-    """The peer broke the websocket protocol. `code` is the close code to send; the text says what was wrong."""
+    """The peer violated the websocket protocol. `code` is the close code to send, and the message is the reason."""
 
-    def __init__(self, code: int, text: str) -> None:
-        super().__init__(text)
+    def __init__(self, code: int, reason: str) -> None:
+        super().__init__(reason)
         self.code = code
 
 
-def message_head(size: int, *, from_client: bool) -> bytes:
-    """The frame header of a binary message of `size` bytes in one frame. A client's is masked with `NO_KEY`."""
-    mask = MASKED if from_client else 0
-    if size < LENGTH_IN_2:
-        head = bytes((FIN | BINARY, mask | size))
+class MaskingKeys:
+    """Supplies a fresh, unpredictable masking key for each frame that a client sends (section 5.3)."""
+
+    def __init__(self, entropy: Entropy) -> None:
+        self._entropy = entropy
+        self._batch = b""
+        self._offset = 0
+
+    def draw(self) -> bytes:
+        """Return the next key."""
+        if self._offset == len(self._batch):
+            # Reading the system's entropy is a system call that releases the GIL, so it is not done for every frame.
+            self._batch, self._offset = self._entropy.bytes(KEYS_PER_BATCH * KEY_BYTES), 0
+        self._offset += KEY_BYTES
+        return self._batch[self._offset - KEY_BYTES : self._offset]
+
+
+def encode_frame(message: bytes, key: bytes | None) -> tuple[bytes, bytes]:
+    """Return the header and the payload of a single frame that carries a binary message.
+
+    A client passes a fresh masking key, and a server passes None. The two parts are returned separately so that a large
+    payload is not copied just to prepend the header.
+    """
+    size, mask = len(message), 0 if key is None else MASKED
+    if size < LENGTH_16_BIT:
+        header = bytes((FIN | BINARY, mask | size))
     elif size <= 0xFFFF:
-        head = bytes((FIN | BINARY, mask | LENGTH_IN_2, size >> 8, size & 0xFF))
+        header = bytes((FIN | BINARY, mask | LENGTH_16_BIT, size >> 8, size & 0xFF))
     else:
-        head = bytes((FIN | BINARY, mask | LENGTH_IN_8)) + size.to_bytes(8, "big")
-    return head + NO_KEY if from_client else head
+        header = bytes((FIN | BINARY, mask | LENGTH_64_BIT)) + size.to_bytes(8, "big")
+    return (header, message) if key is None else (header + key, _apply_mask(key, message))
 
 
-def _unmasked(key: bytes, payload: bytes) -> bytes:
-    """The payload with each byte combined with the key's bytes in turn (section 5.3)."""
-    if key == NO_KEY:
+def _apply_mask(key: bytes, payload: bytes) -> bytes:
+    """XOR the payload with the repeated key. The same operation masks and unmasks (section 5.3)."""
+    if key == ZERO_KEY:
         return payload
     size = len(payload)
-    if size > SHORT_BYTES:
-        return bytes(XorMaskerSimple(key).process(bytearray(payload)))
+    if size > INTEGER_XOR_BYTES_MAX:
+        masker, starts = XorMaskerSimple(key), range(0, size, MASK_CHUNK_BYTES)
+        return b"".join([masker.process(bytearray(payload[start : start + MASK_CHUNK_BYTES])) for start in starts])
     keys = (key * (size // KEY_BYTES + 1))[:size]
     return (int.from_bytes(payload, "big") ^ int.from_bytes(keys, "big")).to_bytes(size, "big")
 
 
-class Splitter:
-    """Parses one direction of a websocket.
+class FrameParser:
+    """Parses one direction of a websocket into binary messages and control frames.
 
-    With `from_client`, frames must be masked, otherwise they must not be (section 5.1).
+    Frames must be masked if `from_client` is true, and unmasked otherwise (section 5.1). `limit` is the maximum size of
+    a message, summed over its fragments.
     """
 
     def __init__(self, *, from_client: bool, limit: int) -> None:
         self.messages: deque[bytes] = deque()
         """Complete binary messages, in order. The caller removes them."""
-        self.aside = bytearray()
-        """Complete control frames, unchanged. The caller removes them."""
-        self.closing = False
-        """Whether the close frame has arrived. It ends `aside`, and no message follows it."""
+        self.control_frames = bytearray()
+        """Complete control frames, exactly as received. The caller removes them."""
+        self.close_received = False
+        """Whether a close frame has arrived. It is the last of `control_frames`, and nothing after it is parsed."""
         self._mask = MASKED if from_client else 0
         self._limit = limit
-        self._held: list[bytes] = []
-        """Bytes that were fed but not parsed yet, in pieces. They begin with a frame."""
+        self._unparsed: list[bytes] = []
+        """Chunks that were fed but not parsed yet. The first one starts at a frame boundary."""
         self._missing = 0
-        """Least number of bytes that the current frame still lacks. Until they arrive, pieces are only collected."""
-        self._parts: bytearray | None = None
-        """A fragmented message so far, in one buffer, so that empty fragments use no memory."""
+        """A lower bound on the bytes that the current frame still lacks. Chunks are only joined once these have
+        arrived, which keeps the cost of a large frame linear."""
+        self._fragments: bytearray | None = None
+        """The fragments of the current message, if any. A single buffer, so that empty fragments use no memory."""
 
-    def rest(self) -> bytes:
-        """Remove and return the unparsed bytes, which begin with a frame. Feed nothing afterwards."""
-        rest = b"".join(self._held)
-        self._held.clear()
-        return rest
+    def take_unparsed(self) -> bytes:
+        """Remove and return the unparsed bytes, which start at a frame boundary. Do not call `feed` afterwards."""
+        unparsed = b"".join(self._unparsed)
+        self._unparsed.clear()
+        return unparsed
 
     def feed(self, data: bytes) -> None:
-        """Parse received bytes. Raises `FramingError` when they break the protocol, or a message exceeds the limit."""
+        """Parse received bytes. Raise `FramingError` if they violate the protocol or a message exceeds the limit."""
         self._missing -= len(data)
-        self._held.append(data)
+        self._unparsed.append(data)
         if self._missing > 0:
             return
-        buffer = data if len(self._held) == 1 else b"".join(self._held)
-        at = 0
+        buffer = data if len(self._unparsed) == 1 else b"".join(self._unparsed)
+        offset = 0
         try:
-            while at < len(buffer) and not self.closing:
-                end = self._frame(buffer, at)
-                if end == at:
+            while offset < len(buffer) and not self.close_received:
+                end = self._parse_frame(buffer, offset)
+                if end == offset:
                     break
-                at = end
-        finally:  # a refused frame stays unparsed, from its first byte
-            self._held = [buffer[at:]] if at < len(buffer) else []
+                offset = end
+        finally:
+            # A rejected frame stays unparsed from its first byte, so that `FrameSkipper` can find the next boundary.
+            self._unparsed = [buffer[offset:]] if offset < len(buffer) else []
 
-    def _frame(self, buffer: bytes, at: int) -> int:
-        """Parse the frame at `at`. Returns where it ends, or `at` if it is incomplete."""
-        had = len(buffer)
+    def _parse_frame(self, buffer: bytes, offset: int) -> int:
+        """Parse the frame at `offset`. Return the offset of its end, or `offset` itself if it is incomplete."""
+        available = len(buffer)
         self._missing = 0
-        if had < at + 2:
-            return at
-        first, second = buffer[at], buffer[at + 1]
-        size, body = second & LENGTH, at + 2
-        if size >= LENGTH_IN_2:
-            body += 2 if size == LENGTH_IN_2 else 8
-            if had < body:
-                return at
-            size = int.from_bytes(buffer[at + 2 : body], "big")
+        if available < offset + 2:
+            return offset
+        first, second = buffer[offset], buffer[offset + 1]
+        size, start = second & LENGTH, offset + 2
+        if size >= LENGTH_16_BIT:
+            width, smallest = (2, LENGTH_16_BIT) if size == LENGTH_16_BIT else (8, 0x10000)
+            start += width
+            if available < start:
+                return offset
+            size = int.from_bytes(buffer[offset + 2 : start], "big")
+            # Section 5.2 requires the shortest encoding of the length, and a clear top bit.
+            if size < smallest or size >> 63:
+                raise FramingError(PROTOCOL_ERROR, "invalid length encoding in a websocket frame")
         if second & MASKED != self._mask or first & RESERVED:
-            raise FramingError(PROTOCOL_ERROR, "a websocket frame with a wrong mask or reserved bits")
-        self._check(first & OPCODE, size)
+            raise FramingError(PROTOCOL_ERROR, "wrong mask bit or reserved bits in a websocket frame")
+        # The header is validated before the payload arrives, so an oversized message is never buffered.
+        self._validate_header(first, size)
         if self._mask:
-            body += KEY_BYTES
-        end = body + size
-        if had < end:
-            self._missing = end - had
-            return at
+            start += KEY_BYTES
+        end = start + size
+        if available < end:
+            self._missing = end - available
+            return offset
         if first & OPCODE >= CLOSE:
-            self.aside += buffer[at:end]
-            self.closing = first & OPCODE == CLOSE
+            self.control_frames += buffer[offset:end]
+            self.close_received = first & OPCODE == CLOSE
         elif self._mask:
-            self._data(first, _unmasked(buffer[body - KEY_BYTES : body], buffer[body:end]))
+            self._add_payload(first, _apply_mask(buffer[start - KEY_BYTES : start], buffer[start:end]))
         else:
-            self._data(first, buffer[body:end])
+            self._add_payload(first, buffer[start:end])
         return end
 
-    def _check(self, opcode: int, size: int) -> None:
+    def _validate_header(self, first: int, size: int) -> None:
+        opcode = first & OPCODE
         if opcode == TEXT:
-            raise FramingError(UNACCEPTABLE, "a text message")
-        if opcode not in (CONTINUATION, BINARY) and not (CLOSE <= opcode <= PONG and size < LENGTH_IN_2):
-            raise FramingError(PROTOCOL_ERROR, f"a websocket frame of kind {opcode} and {size} bytes")
-        if opcode >= CLOSE:
+            raise FramingError(UNSUPPORTED_DATA, "received a text message; only binary messages are supported")
+        if CLOSE <= opcode <= PONG:
+            # A control frame may arrive between the fragments of a message, and does not count toward its size.
+            if size >= LENGTH_16_BIT or not first & FIN:
+                raise FramingError(PROTOCOL_ERROR, "websocket control frame is fragmented or exceeds 125 bytes")
             return
-        parts = self._parts
-        if (opcode == CONTINUATION) != (parts is not None):
-            raise FramingError(PROTOCOL_ERROR, "fragments of websocket messages out of order")
-        if len(parts or b"") + size > self._limit:
-            raise FramingError(TOO_LARGE, f"Exceeded maximum message size: {self._limit} bytes")
+        if opcode not in (CONTINUATION, BINARY):
+            raise FramingError(PROTOCOL_ERROR, f"unknown websocket opcode {opcode}")
+        fragments = self._fragments
+        if (opcode == CONTINUATION) != (fragments is not None):
+            raise FramingError(PROTOCOL_ERROR, "websocket message fragments are out of order")
+        if len(fragments or b"") + size > self._limit:
+            raise FramingError(MESSAGE_TOO_BIG, f"Exceeded maximum message size: {self._limit} bytes")
 
-    def _data(self, first: int, payload: bytes) -> None:
-        if first & FIN and self._parts is None:
+    def _add_payload(self, first: int, payload: bytes) -> None:
+        if first & FIN and self._fragments is None:
             self.messages.append(payload)
             return
-        parts = self._parts = bytearray() if self._parts is None else self._parts
-        parts += payload
+        fragments = self._fragments = bytearray() if self._fragments is None else self._fragments
+        fragments += payload
         if first & FIN:
-            self.messages.append(bytes(parts))
-            self._parts = None
+            self.messages.append(bytes(fragments))
+            self._fragments = None
 
 
-class Skipper:
-    """Skips the frames that follow a refused one, and notices only the peer's close frame.
+class FrameSkipper:
+    """Discards a rejected frame and all later ones, watching only for the peer's close frame.
 
-    Bytes that are not frames look like frames of some length; then no close is seen, and a timeout has to end the
-    connection.
+    Garbage is indistinguishable from frames of arbitrary length. In that case the close frame may never be seen, and
+    the caller's timeout has to end the connection.
     """
 
     def __init__(self) -> None:
-        self.closed = False
-        """The peer's close frame has arrived: it knows about the refusal and sends nothing more."""
-        self._head = b""
-        """The beginning of a frame whose length is not known yet: thirteen bytes at most."""
-        self._left = 0
-        """Bytes of the current frame that are still to come."""
+        self.close_received = False
+        """Whether the peer's close frame has arrived, after which the peer sends nothing more."""
+        self._header = b""
+        """The start of a frame whose length is not known yet."""
+        self._remaining = 0
+        """Bytes of the current frame that have not arrived yet."""
 
     def feed(self, data: bytes) -> None:
-        """Skip received bytes."""
-        skipped = min(self._left, len(data))
-        self._left -= skipped
-        buffer, at = self._head + data[skipped:], 0
-        while not self.closed and (size := _frame_bytes(buffer, at)):
-            self.closed = buffer[at] & OPCODE == CLOSE
-            self._left = max(0, at + size - len(buffer))
-            at += size - self._left
-        self._head = buffer[at:]
+        """Discard received bytes."""
+        skipped = min(self._remaining, len(data))
+        self._remaining -= skipped
+        buffer, offset = self._header + data[skipped:], 0
+        while not self.close_received and (size := _measure_frame(buffer, offset)):
+            self.close_received = buffer[offset] & OPCODE == CLOSE
+            self._remaining = max(0, offset + size - len(buffer))
+            offset += size - self._remaining
+        self._header = buffer[offset:]
 
 
-def _frame_bytes(buffer: bytes, at: int) -> int:
-    """The length of the frame at `at`, header included. 0 if the header is incomplete."""
-    if len(buffer) < at + 2:
+def _measure_frame(buffer: bytes, offset: int) -> int:
+    """Return the length of the frame at `offset`, including its header, or 0 if the length has not fully arrived."""
+    if len(buffer) < offset + 2:
         return 0
-    second, body = buffer[at + 1], at + 2
+    second, start = buffer[offset + 1], offset + 2
     size = second & LENGTH
-    if size >= LENGTH_IN_2:
-        body += 2 if size == LENGTH_IN_2 else 8
-        if len(buffer) < body:
+    if size >= LENGTH_16_BIT:
+        start += 2 if size == LENGTH_16_BIT else 8
+        if len(buffer) < start:
             return 0
-        size = int.from_bytes(buffer[at + 2 : body], "big")
-    return body - at + (KEY_BYTES if second & MASKED else 0) + size
+        size = int.from_bytes(buffer[offset + 2 : start], "big")
+    return start - offset + (KEY_BYTES if second & MASKED else 0) + size

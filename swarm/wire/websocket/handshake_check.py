@@ -1,7 +1,7 @@
-"""Tries in memory whether two nodes would accept each other.
+"""Runs a TLS handshake in memory to check whether two nodes would accept each other's certificates.
 
-OpenSSL judges more than `swarm/ca` does: what a root may be used for, which names it may certify, how strong its key is.
-A cluster that moved to a root which OpenSSL refuses could not connect any more.
+OpenSSL checks more than `swarm/ca` does: a root's key usage, name constraints and key strength. If a cluster switched
+to a root that OpenSSL rejects, its nodes could no longer connect.
 """
 
 from __future__ import annotations
@@ -10,22 +10,23 @@ import ssl
 from contextlib import suppress
 
 from swarm.ca.credentials import Credentials
-from swarm.wire.websocket.tls import client_context, server_context
+from swarm.wire.websocket.tls import make_client_context, make_server_context
 
 NO_CHECK_TIME = ssl.VerifyFlags(0x200000)
-"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python has no name for. Dates are judged by the clock port."""
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not export. Validity dates are checked elsewhere, against
+the clock port."""
 ROUNDS = 3
-"""A handshake of TLS 1.3 takes two."""
+"""Round trips to run. A TLS 1.3 handshake needs two."""
 
 
-def refusal(one: Credentials, other: Credentials) -> str:
-    """Why nodes with these credentials cannot connect, whichever dials. Empty if they can."""
-    return _handshake(one, other) or _handshake(other, one)
+def find_handshake_error(one: Credentials, other: Credentials) -> str:
+    """Return why nodes with these credentials cannot connect, trying each as the client. Return "" if both work."""
+    return _try_handshake(one, other) or _try_handshake(other, one)
 
 
-def _handshake(dialling: Credentials, listening: Credentials) -> str:
+def _try_handshake(client_credentials: Credentials, server_credentials: Credentials) -> str:
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    contexts = client_context(dialling, anonymous=False), server_context(listening)
+    contexts = make_client_context(client_credentials, anonymous=False), make_server_context(server_credentials)
     for context in contexts:
         context.verify_flags |= NO_CHECK_TIME
     client = contexts[0].wrap_bio(to_client, to_server)

@@ -1,6 +1,6 @@
-"""Limits connections that are not identified yet; when full, the slowest give way to a new one.
+"""Limits the number of concurrent handshakes, and evicts slow ones when a new connection is waiting.
 
-Otherwise a few hundred silent connections, which anybody can open, would cut a manager off from the whole cluster.
+Without eviction, anyone could cut a manager off from its cluster by opening a few hundred idle connections.
 """
 
 from __future__ import annotations
@@ -10,44 +10,43 @@ from contextlib import contextmanager
 
 import trio
 
-PATIENCE_S = 1.0
-"""When a new connection has waited this long for a place, handshakes older than this are dropped.
-
-A handshake normally takes milliseconds.
-"""
+GRACE_PERIOD_S = 1.0
+"""Once a new connection has waited this long for a slot, all handshakes older than this are canceled. A handshake
+normally takes milliseconds."""
 
 
-class Doorway:
-    """Use `await door.place()` before each connection, then `with door.within()` around its handshake."""
+class HandshakeLimiter:
+    """A fixed number of handshake slots. Call `acquire` before accepting a connection, then run its handshake inside
+    `track_handshake`."""
 
-    def __init__(self, places: int) -> None:
-        self._places = trio.Semaphore(places)
-        self._within: dict[trio.CancelScope, float] = {}
-        """Scopes of running handshakes, each with its start time."""
+    def __init__(self, slots: int) -> None:
+        self._slots = trio.Semaphore(slots)
+        self._running: dict[trio.CancelScope, float] = {}
+        """Maps the cancel scope of each running handshake to its start time."""
 
-    async def place(self) -> None:
-        """Wait for a place. It stays taken until `within` ends, or until `give_back`."""
+    async def acquire(self) -> None:
+        """Wait for a free slot. It is held until `track_handshake` exits or `release` is called."""
         while True:
-            with trio.move_on_after(PATIENCE_S):
-                await self._places.acquire()
+            with trio.move_on_after(GRACE_PERIOD_S):
+                await self._slots.acquire()
                 return
-            late = trio.current_time() - PATIENCE_S
-            for scope, since in self._within.items():
-                if since <= late:
+            cutoff = trio.current_time() - GRACE_PERIOD_S
+            for scope, started in self._running.items():
+                if started <= cutoff:
                     scope.cancel()
 
-    def give_back(self) -> None:
-        """Release a place that no connection has used."""
-        self._places.release()
+    def release(self) -> None:
+        """Release a slot that was acquired but not used for a handshake."""
+        self._slots.release()
 
     @contextmanager
-    def within(self) -> Iterator[trio.CancelScope]:
-        """A scope for one handshake. It is cancelled if the handshake has to give way."""
+    def track_handshake(self) -> Iterator[trio.CancelScope]:
+        """Yield a cancel scope that is canceled if this handshake is evicted, and release the slot on exit."""
         scope = trio.CancelScope()
-        self._within[scope] = trio.current_time()
+        self._running[scope] = trio.current_time()
         try:
             with scope:
                 yield scope
         finally:
-            del self._within[scope]
-            self._places.release()
+            del self._running[scope]
+            self._slots.release()

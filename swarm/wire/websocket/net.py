@@ -1,8 +1,8 @@
-"""The real network: binary websocket messages over mutual TLS, as a `ports.network.net.Net`.
+"""Implements `ports.network.net.Net` with binary websocket messages over mutual TLS.
 
-A connection is handed out only after its TLS and websocket handshakes, with the peer that its certificate names. Each
-connection has its own task in the net's nursery, so that a failure inside the websocket library affects only the user
-of that connection. Byte streams come from `Streams`, so that a simulation can run this code on its own streams.
+A connection is returned only after its TLS and websocket handshakes have succeeded and its peer is identified. Each
+connection runs in its own task, so a failure inside the websocket library affects only that connection. Byte streams
+come from a `Streams` factory, which lets the simulator run this code without sockets.
 """
 
 from __future__ import annotations
@@ -18,35 +18,43 @@ import trio_websocket
 from swarm.ca.certificates import CertificateError, peer_of
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import Peer, PeerRole
+from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.net import DialError, Listener, Transport, TransportClosed
 from swarm.runtime.passes import PassGate, PassQueue
 from swarm.wire.addresses import split_address
 from swarm.wire.mux.frames import ANONYMOUS_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX, NODE_MESSAGE_BYTES_MAX
-from swarm.wire.websocket.error_messages import handshake_reason, os_reason
-from swarm.wire.websocket.handshake_limiter import Doorway
+from swarm.wire.websocket.error_messages import explain_os_error, explain_upgrade_error
+from swarm.wire.websocket.frames import MaskingKeys
+from swarm.wire.websocket.handshake_limiter import HandshakeLimiter
 from swarm.wire.websocket.streams import RECEIVE_BYTES, ByteStream, Streams, TcpStreams
-from swarm.wire.websocket.tls import client_context, drops_root, explain, peer_of_stream, server_context
+from swarm.wire.websocket.tls import (
+    drops_root,
+    explain_tls_error,
+    identify_peer,
+    make_client_context,
+    make_server_context,
+)
 from swarm.wire.websocket.tls_stream import TlsStream
-from swarm.wire.websocket.transport import LibrarySide, WebsocketTransport
+from swarm.wire.websocket.transport import ControlStream, WebsocketTransport
 
-HANDSHAKE_S = 10.0
-"""Seconds that a peer has for the TLS and websocket handshakes, which take 3 round trips."""
+HANDSHAKE_TIMEOUT_S = 10.0
+"""Time allowed for a client's TLS and websocket handshakes, which take three round trips."""
 HANDSHAKES_MAX = 256
-"""Most simultaneous handshakes on one port. Further connections wait in the kernel's backlog."""
+"""Limit on concurrent handshakes per port. Further connections wait in the kernel's backlog."""
 LINGER_S = 1.0
 """Seconds to keep reading after a failed handshake, so that the peer gets the alert instead of a reset."""
 ACCEPT_RETRY_S = 0.1
 """Seconds to wait after a failed accept."""
 RESOURCE = "/swarm/1"
-_READ_BYTES_MAX = {
+_MESSAGE_LIMITS = {
     PeerRole.ANONYMOUS: ANONYMOUS_MESSAGE_BYTES_MAX,
     PeerRole.WORKER: NODE_MESSAGE_BYTES_MAX,
     PeerRole.PERSON: NODE_MESSAGE_BYTES_MAX,
 }
-"""Largest message that is accepted from a dialling peer, where it is lower than for a manager."""
+"""Maximum size of a message from a client, for the roles whose limit is lower than a manager's."""
 
 
-_Upgrade: TypeAlias = Callable[[trio.Nursery, LibrarySide], Awaitable[trio_websocket.WebSocketConnection]]
+_Upgrade: TypeAlias = Callable[[trio.Nursery, ControlStream], Awaitable[trio_websocket.WebSocketConnection]]
 
 
 class WebsocketNet:
@@ -55,43 +63,48 @@ class WebsocketNet:
     def __init__(self, nursery: trio.Nursery, streams: Streams) -> None:
         self._nursery = nursery
         self._streams = streams
+        # Like OpenSSL's nonces, masking keys come from the system even in a simulation: they affect neither the size nor
+        # the timing of any message, so seeds stay reproducible.
+        self._masking_keys = MaskingKeys(SystemEntropy())
         self._credentials: Credentials | None = None
         self._server: ssl.SSLContext | None = None
         self._client: ssl.SSLContext | None = None
-        self._anonymous = client_context(None, anonymous=True)
-        self._line = PassQueue()
-        """For the handshakes of accepted connections. When thousands of nodes connect at once, the first are soon done."""
-        self._gate = PassGate()
-        """For what workers send. Managers' messages do not wait."""
-        self._distrusted = trio.Event()
-        """Set, and then replaced, when a root is no longer trusted. Each accepted connection has the one of its handshake."""
+        self._anonymous = make_client_context(None, anonymous=True)
+        self._handshake_queue = PassQueue()
+        """Runs incoming handshakes in order, so that the first ones finish early when thousands of nodes connect at
+        once."""
+        self._worker_gate = PassGate()
+        """Delays reads from workers while the event loop is busy. Messages from managers are never delayed."""
+        self._root_dropped = trio.Event()
+        """Set and then replaced whenever a root stops being trusted. Each accepted connection keeps the event that
+        was current at its handshake."""
 
     @property
     def credentials(self) -> Credentials | None:
-        """The credentials of new connections."""
+        """The credentials used for new connections."""
         return self._credentials
 
     def set_credentials(self, credentials: Credentials | None) -> None:
         """Use these credentials, and trust their roots, for new connections.
 
-        Existing connections are not affected, unless a root is dropped: then no accepted one delivers another message.
+        Existing connections are unaffected unless a root is dropped, in which case every accepted connection stops
+        delivering messages.
 
-        With credentials that lack a certificate (of a machine that knows the root and is about to join), only anonymous
-        dialling works.
+        Credentials with a root but no certificate (those of a machine about to join) allow only anonymous dialing.
         """
-        proven = credentials is not None and bool(credentials.certificate_pem)
-        server = server_context(credentials) if credentials is not None and proven else None
-        client = client_context(credentials, anonymous=False) if proven else None
-        self._anonymous = client_context(credentials, anonymous=True)
+        has_certificate = credentials is not None and bool(credentials.certificate_pem)
+        server = make_server_context(credentials) if credentials is not None and has_certificate else None
+        client = make_client_context(credentials, anonymous=False) if has_certificate else None
+        self._anonymous = make_client_context(credentials, anonymous=True)
         before = self._credentials
         if (
             before is not None
             and credentials is not None
-            and proven
+            and has_certificate
             and drops_root(before.root_pem, credentials.root_pem)
         ):
-            self._distrusted.set()
-            self._distrusted = trio.Event()
+            self._root_dropped.set()
+            self._root_dropped = trio.Event()
         self._server, self._client, self._credentials = server, client, credentials
 
     @property
@@ -107,11 +120,11 @@ class WebsocketNet:
 
     @asynccontextmanager
     async def _listen(self, address: str) -> AsyncIterator[Listener]:
-        host, port = _parse(address)
+        host, port = _parse_address(address)
         try:
             listeners = await self._streams.listen(host, port)
         except OSError as error:
-            raise DialError(f"cannot listen on {address}: {os_reason(error)}") from error
+            raise DialError(f"cannot listen on {address}: {explain_os_error(error)}") from error
         try:
             async with trio.open_nursery() as nursery:
                 listener = WebsocketListener(self, self._streams.local_address(listeners[0]))
@@ -122,44 +135,45 @@ class WebsocketNet:
                 finally:
                     nursery.cancel_scope.cancel()
         finally:
-            # Outside the nursery: waiting in a cancelled one raises `Cancelled`, which would hide the real exception.
+            # Close outside the nursery: awaiting in a canceled one raises `Cancelled`, which hides the real exception.
             for each in listeners:
                 await trio.aclose_forcefully(each)
 
     async def accept(self, raw: ByteStream) -> WebsocketTransport:
-        """Make both handshakes on an accepted stream. Raises `TransportClosed`, which says why they failed."""
+        """Perform the TLS and websocket handshakes as the server. Raise `TransportClosed` with the reason on
+        failure."""
         if self._server is None:
             raise TransportClosed("this node has no certificate yet")
         address = self._streams.remote_address(raw)
-        stream, distrusted = TlsStream(raw, self._server, server_side=True), self._distrusted
+        stream, root_dropped = TlsStream(raw, self._server, server_side=True), self._root_dropped
         try:
-            await stream.do_handshake(self._line)
+            await stream.do_handshake(self._handshake_queue)
         except trio.BrokenResourceError as error:
             await _send_alert(stream)
             raise TransportClosed(f"{address}: TLS handshake failed: {error.__cause__ or 'connection lost'}") from error
-        peer = _peer_of(stream)
-        limit = _READ_BYTES_MAX.get(peer.role, MESSAGE_BYTES_MAX)
+        peer = _identify_peer(stream)
+        limit = _MESSAGE_LIMITS.get(peer.role, MESSAGE_BYTES_MAX)
         if peer.role is PeerRole.WORKER:
-            stream.gate = self._gate
+            stream.gate = self._worker_gate
 
-        async def upgrade(nursery: trio.Nursery, side: LibrarySide) -> trio_websocket.WebSocketConnection:
+        async def upgrade(nursery: trio.Nursery, control: ControlStream) -> trio_websocket.WebSocketConnection:
             request = await trio_websocket.wrap_server_stream(
-                nursery, side, max_message_size=limit, receive_buffer_size=RECEIVE_BYTES
+                nursery, control, max_message_size=limit, receive_buffer_size=RECEIVE_BYTES
             )
             if request.path != RESOURCE:
                 await request.reject(404, body=b"this is the port of a swarm manager\n")
                 raise TransportClosed(f"{address}: asked for {request.path!r}")
             return await request.accept()
 
-        return await self._carried(stream, False, peer, address, limit, upgrade, distrusted)
+        return await self._start_connection(stream, False, peer, address, limit, upgrade, root_dropped)
 
-    # --- dialling ---------------------------------------------------------------------------------------------------
+    # --- dialing ----------------------------------------------------------------------------------------------------
     async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> Transport:
-        """Connect, and check that a manager of this cluster answers.
+        """Connect to `address` and verify that the server is a manager of this cluster.
 
-        Raises `DialError`, which says what failed and what to do.
+        Raise `DialError` with the cause and advice on failure.
         """
-        host, port = _parse(address)
+        host, port = _parse_address(address)
         context = self._anonymous if anonymous else self._client
         if context is None:
             raise DialError(f"cannot connect to {address}: this node has no certificate yet; join a cluster first")
@@ -174,7 +188,7 @@ class WebsocketNet:
             where = "nothing answered" if raw is None else "it accepted the connection but did not finish the handshake"
             raise DialError(f"cannot connect to {address}: {where} within {timeout_s:g} s") from None
         except OSError as error:
-            raise DialError(f"cannot connect to {address}: {os_reason(error)}") from error
+            raise DialError(f"cannot connect to {address}: {explain_os_error(error)}") from error
         except TransportClosed as error:
             raise DialError(f"cannot connect to {address}: {error}") from error
         finally:
@@ -188,26 +202,27 @@ class WebsocketNet:
         except trio.BrokenResourceError as error:
             await trio.aclose_forcefully(stream)
             raise TransportClosed(
-                explain(error.__cause__, is_user=self._is_user) or "the connection broke off; is this swarm's port?"
+                explain_tls_error(error.__cause__, is_user=self._is_user)
+                or "the connection was lost; is this swarm's port?"
             ) from error
-        peer = _peer_of(stream)
+        peer = _identify_peer(stream)
         if context.verify_mode is not ssl.CERT_NONE and peer.role is not PeerRole.MANAGER:
             raise TransportClosed("its certificate is not a manager's; nodes connect to managers only")
 
-        async def upgrade(nursery: trio.Nursery, side: LibrarySide) -> trio_websocket.WebSocketConnection:
+        async def upgrade(nursery: trio.Nursery, control: ControlStream) -> trio_websocket.WebSocketConnection:
             return await trio_websocket.wrap_client_stream(
                 nursery,
-                side,  # type: ignore[arg-type]  # the library accepts any stream; its annotation names two
+                control,  # type: ignore[arg-type]  # the library accepts any stream; its annotation names two
                 address,
                 RESOURCE,
                 max_message_size=MESSAGE_BYTES_MAX,
                 receive_buffer_size=RECEIVE_BYTES,
             )
 
-        return await self._carried(stream, True, peer, address, MESSAGE_BYTES_MAX, upgrade)
+        return await self._start_connection(stream, True, peer, address, MESSAGE_BYTES_MAX, upgrade)
 
-    # --- both -------------------------------------------------------------------------------------------------------
-    async def _carried(
+    # --- shared by both directions ----------------------------------------------------------------------------------
+    async def _start_connection(
         self,
         stream: TlsStream,
         is_client: bool,
@@ -215,13 +230,13 @@ class WebsocketNet:
         address: str,
         limit: int,
         upgrade: _Upgrade,
-        distrusted: trio.Event | None = None,
+        root_dropped: trio.Event | None = None,
     ) -> WebsocketTransport:
-        args = (stream, is_client, peer, address, limit, upgrade, distrusted)
-        transport: WebsocketTransport = await self._nursery.start(self._carry, *args)
+        args = (stream, is_client, peer, address, limit, upgrade, root_dropped)
+        transport: WebsocketTransport = await self._nursery.start(self._run_connection, *args)
         return transport
 
-    async def _carry(
+    async def _run_connection(
         self,
         stream: TlsStream,
         is_client: bool,
@@ -229,33 +244,39 @@ class WebsocketNet:
         address: str,
         limit: int,
         upgrade: _Upgrade,
-        distrusted: trio.Event | None,
+        root_dropped: trio.Event | None,
         *,
         task_status: trio.TaskStatus[WebsocketTransport],
     ) -> None:
+        """Perform the websocket handshake, then host the library's reader task until the transport is released."""
         transport: WebsocketTransport | None = None
-        refused: BaseException | None = None
-        side = LibrarySide(stream, is_client=is_client)
+        failure: BaseException | None = None
+        control = ControlStream(stream, is_client=is_client)
         try:
             async with trio.open_nursery() as nursery:
-                side.on_end = nursery.cancel_scope.cancel
-                connection = await upgrade(nursery, side)
-                side.on_end = lambda: None
-                transport = WebsocketTransport(connection, stream, side, peer, address, limit, distrusted)
+                # The library would wait forever for its handshake if the stream ended now, so cancel it in that case.
+                control.on_end = nursery.cancel_scope.cancel
+                connection = await upgrade(nursery, control)
+                control.on_end = lambda: None
+                transport = WebsocketTransport(
+                    connection, stream, control, peer, address, limit, self._masking_keys, root_dropped
+                )
                 task_status.started(transport)
                 await transport.released.wait()
                 nursery.cancel_scope.cancel()
         # A failure inside the websocket library ends only this connection; its user sees it closed.
         except* Exception as group:
-            refused = group.exceptions[0]
+            failure = group.exceptions[0]
         finally:
             await trio.aclose_forcefully(stream)
         if transport is None:
-            if isinstance(refused, TransportClosed):
-                raise refused
+            if isinstance(failure, TransportClosed):
+                raise failure
             is_user = self._is_user
-            why = explain(side.error, is_user=is_user) or handshake_reason(refused, is_user=is_user)
-            raise TransportClosed(why) from refused
+            reason = explain_tls_error(control.error, is_user=is_user) or explain_upgrade_error(
+                failure, is_user=is_user
+            )
+            raise TransportClosed(reason) from failure
 
 
 class WebsocketListener:
@@ -264,45 +285,46 @@ class WebsocketListener:
     def __init__(self, net: WebsocketNet, address: str) -> None:
         self.address = address
         self.failed_handshakes = 0
-        """Connections that failed their handshake: port scans, foreign certificates, plain HTTP."""
+        """Number of connections that failed their handshake, such as port scans, foreign certificates and plain
+        HTTP."""
         self._net = net
-        self._doorway = Doorway(HANDSHAKES_MAX)
+        self._limiter = HandshakeLimiter(HANDSHAKES_MAX)
         self._ready, self._accepted = trio.open_memory_channel[WebsocketTransport](0)
 
     async def accept(self) -> Transport:
-        """The next transport whose handshakes have succeeded."""
+        """Return the next connection whose handshakes have succeeded."""
         return await self._accepted.receive()
 
     async def run(self, listener: trio.abc.Listener[trio.abc.Stream], nursery: trio.Nursery) -> None:
         """Accept connections until cancelled."""
         while True:
-            await self._doorway.place()
+            await self._limiter.acquire()
             try:
                 stream = await listener.accept()
             except OSError:
                 # Out of file descriptors or memory: other connections must end first.
-                self._doorway.give_back()
+                self._limiter.release()
                 await trio.sleep(ACCEPT_RETRY_S)
                 continue
-            nursery.start_soon(self._handshake, stream)
+            nursery.start_soon(self._run_handshake, stream)
 
-    async def _handshake(self, stream: ByteStream) -> None:
-        with self._doorway.within():
-            await self._hand_out(stream)
+    async def _run_handshake(self, stream: ByteStream) -> None:
+        with self._limiter.track_handshake():
+            await self._handshake_and_deliver(stream)
 
-    async def _hand_out(self, stream: ByteStream) -> None:
+    async def _handshake_and_deliver(self, stream: ByteStream) -> None:
         transport: WebsocketTransport | None = None
-        handed_out = False
+        delivered = False
         try:
-            with trio.move_on_after(HANDSHAKE_S):
+            with trio.move_on_after(HANDSHAKE_TIMEOUT_S):
                 transport = await self._net.accept(stream)
             if transport is not None:
                 await self._ready.send(transport)
-                handed_out = True
+                delivered = True
         except TransportClosed:
             pass
         finally:
-            if not handed_out:
+            if not delivered:
                 self.failed_handshakes += 1
                 if transport is not None:
                     transport.released.set()
@@ -313,7 +335,7 @@ class WebsocketListener:
 async def open_net(
     credentials: Credentials | None = None, streams: Streams | None = None
 ) -> AsyncIterator[WebsocketNet]:
-    """A net whose connections live as long as this context."""
+    """Yield a `WebsocketNet`, and close all of its connections on exit."""
     async with trio.open_nursery() as nursery:
         net = WebsocketNet(nursery, streams or TcpStreams())
         if credentials is not None:
@@ -325,9 +347,9 @@ async def open_net(
 
 
 async def _send_alert(stream: TlsStream) -> None:
-    """Send the peer the TLS alert of a failed handshake, so that it can report the reason.
+    """Send the TLS alert of a failed handshake, so that the peer can report the reason.
 
-    Reads what the peer still sends, since a reset could otherwise overtake the alert.
+    Remaining input is drained, because closing with unread data sends a reset that could overtake the alert.
     """
     with trio.move_on_after(LINGER_S):
         try:
@@ -341,14 +363,14 @@ async def _send_alert(stream: TlsStream) -> None:
     await trio.aclose_forcefully(stream)
 
 
-def _peer_of(stream: TlsStream) -> Peer:
+def _identify_peer(stream: TlsStream) -> Peer:
     try:
-        return peer_of_stream(stream.session)
+        return identify_peer(stream.session)
     except CertificateError as error:
         raise TransportClosed(str(error)) from error
 
 
-def _parse(address: str) -> tuple[str, int]:
+def _parse_address(address: str) -> tuple[str, int]:
     try:
         return split_address(address)
     except ValueError as error:

@@ -1,8 +1,8 @@
-"""Byte streams under TLS: TCP here, a simulation elsewhere, and the fastest way to move bytes through them.
+"""The byte streams underneath TLS (TCP or simulated), and low-overhead I/O on them.
 
-A trio stream tries, waits and yields at each call. For a socket, a `Carrier` waits first and reads once, and hands
-bytes to the kernel without yielding. Each turn of the loop that this saves shortens a write by a twentieth of a
-millisecond.
+Every call on a trio stream attempts the operation, waits if necessary, and yields to the scheduler. `SocketIO` instead
+waits first and then reads once, and writes without yielding. Each event loop iteration saved this way shortens a
+committed write by about 0.05 ms.
 """
 
 from __future__ import annotations
@@ -18,55 +18,58 @@ from swarm.wire.addresses import join_address
 
 ByteStream: TypeAlias = trio.abc.Stream
 RECEIVE_BYTES = 64 * 1024
-"""Bytes per read."""
+"""Default size of a read."""
 RECEIVE_BYTES_MAX = 256 * 1024
-"""Bytes per read after a full one, since more data is then on its way."""
+"""Size of a read that follows a full one, when more data is likely to be waiting."""
 
-UNACKNOWLEDGED_MS = 8_000
-"""A connection ends when the other machine has not acknowledged bytes for this long. Linux counts bytes that wait for
-a closed window, so a peer that stops reading is cut off as well.
+TCP_USER_TIMEOUT_MS = 8_000
+"""A connection is dropped when sent data stays unacknowledged for this long. Linux includes data held back by a zero
+receive window, so a peer that stops reading is dropped too.
 
-TCP itself doubles the pause between its retries: after a network outage of 14 s, managers needed another 12 s to find
-each other.
+Without this timeout, TCP's exponential backoff delays recovery: after a 14 s network outage, managers needed another 12
+s to reconnect.
 """
 
 
-class Carrier(Protocol):
-    """How TLS moves bytes over a stream."""
+class RawIO(Protocol):
+    """The operations that `TlsStream` uses to read and write encrypted bytes."""
 
     def send_now(self, data: bytes) -> int:
-        """Send without waiting, and return the number of bytes accepted. Raises `trio.BrokenResourceError`."""
+        """Send without blocking and return the number of bytes accepted. May raise `trio.BrokenResourceError`."""
         ...
 
     async def receive(self, gate: PassGate | None = None) -> bytes:
-        """The next bytes to arrive; empty at the end. Always yields to other tasks. Reads when the gate lets it through."""
+        """Return the next bytes, or b"" at the end of the stream. This always yields to other tasks.
+
+        If `gate` is given, a read from a socket waits for its turn there.
+        """
         ...
 
 
-class StreamCarrier:
-    """Works with any stream."""
+class StreamIO:
+    """`RawIO` for any trio stream."""
 
     def __init__(self, stream: ByteStream) -> None:
         self._stream = stream
 
     def send_now(self, data: bytes) -> int:
-        """Accepts nothing: a stream cannot send without waiting."""
+        """Return 0, because a generic stream cannot send synchronously."""
         return 0
 
     async def receive(self, gate: PassGate | None = None) -> bytes:
         return bytes(await self._stream.receive_some(RECEIVE_BYTES))
 
 
-class SocketCarrier:
-    """For a socket, which trio has made non-blocking."""
+class SocketIO:
+    """`RawIO` that uses a socket's file descriptor directly. Trio has already made it non-blocking."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._socket = stream.socket
-        self._size = RECEIVE_BYTES
+        self._read_size = RECEIVE_BYTES
 
     def send_now(self, data: bytes) -> int:
         try:
-            return os.write(self._open(), data)
+            return os.write(self._get_descriptor(), data)
         except BlockingIOError:
             return 0
         except OSError as error:
@@ -74,69 +77,69 @@ class SocketCarrier:
 
     async def receive(self, gate: PassGate | None = None) -> bytes:
         while True:
-            await trio.lowlevel.wait_readable(self._open())
+            await trio.lowlevel.wait_readable(self._get_descriptor())
             if gate is not None:
                 await gate.turn()
             try:
-                data = os.read(self._open(), self._size)
+                data = os.read(self._get_descriptor(), self._read_size)
             except BlockingIOError:
                 continue
             except OSError as error:
                 raise trio.BrokenResourceError(f"socket connection broken: {error}") from error
-            self._size = RECEIVE_BYTES_MAX if len(data) == self._size else RECEIVE_BYTES
+            self._read_size = RECEIVE_BYTES_MAX if len(data) == self._read_size else RECEIVE_BYTES
             return data
 
-    def _open(self) -> int:
+    def _get_descriptor(self) -> int:
         descriptor = self._socket.fileno()
         if descriptor < 0:
             raise trio.ClosedResourceError("this socket was already closed")
         return descriptor
 
 
-def carrier(stream: ByteStream) -> Carrier:
-    """The fastest carrier for a stream."""
-    return SocketCarrier(stream) if isinstance(stream, trio.SocketStream) else StreamCarrier(stream)
+def make_raw_io(stream: ByteStream) -> RawIO:
+    """Return the fastest `RawIO` that supports the stream."""
+    return SocketIO(stream) if isinstance(stream, trio.SocketStream) else StreamIO(stream)
 
 
 class Streams(Protocol):
-    """The source of byte streams: TCP, or a simulation."""
+    """A factory for byte streams: real TCP or a simulation."""
 
     async def connect(self, host: str, port: int) -> ByteStream:
-        """A stream to `host` and `port`. Raises `OSError`."""
+        """Connect to `host` and `port`. Raise `OSError` on failure."""
         ...
 
     async def listen(self, host: str, port: int) -> list[trio.abc.Listener[trio.abc.Stream]]:
-        """Bound listeners. Raises `OSError`."""
+        """Return listeners bound to `host` and `port`. Raise `OSError` on failure."""
         ...
 
     def local_address(self, listener: trio.abc.Listener[trio.abc.Stream]) -> str:
-        """host:port that a listener is bound to."""
+        """Return the host:port that a listener is bound to."""
         ...
 
     def remote_address(self, stream: ByteStream) -> str:
-        """host:port of a stream's other side."""
+        """Return the host:port of a stream's peer."""
         ...
 
 
-def _end_when_unacknowledged(socket: trio.socket.SocketType) -> None:
+def _set_user_timeout(socket: trio.socket.SocketType) -> None:
     if sys.platform == "linux":
-        socket.setsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+        socket.setsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
 
 
 class TcpStreams:
-    """The machine's TCP."""
+    """`Streams` over the operating system's TCP."""
 
     async def connect(self, host: str, port: int) -> ByteStream:
         """Connect to the first of the host's addresses that answers."""
         stream = await trio.open_tcp_stream(host, port)
-        _end_when_unacknowledged(stream.socket)
+        _set_user_timeout(stream.socket)
         return stream
 
     async def listen(self, host: str, port: int) -> list[trio.abc.Listener[trio.abc.Stream]]:
         """Listen on every address of the host, or on all interfaces for an unspecified one."""
         listeners = await trio.open_tcp_listeners(port, host=host)
         for listener in listeners:
-            _end_when_unacknowledged(listener.socket)  # accepted connections inherit it
+            _set_user_timeout(listener.socket)  # accepted connections inherit it
         return list(listeners)
 
     def local_address(self, listener: trio.abc.Listener[trio.abc.Stream]) -> str:
@@ -145,7 +148,7 @@ class TcpStreams:
         return join_address(host, port)
 
     def remote_address(self, stream: ByteStream) -> str:
-        """host:port of the peer; empty when the connection is already gone."""
+        """Return the peer's host:port, or "" if the connection is already gone."""
         assert isinstance(stream, trio.SocketStream)
         try:
             host, port = stream.socket.getpeername()[:2]

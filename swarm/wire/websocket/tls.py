@@ -1,9 +1,9 @@
-"""TLS contexts, and the peer that a certificate describes. TLS 1.3 only, mutual, one private root per cluster.
+"""Builds TLS contexts and identifies peers. Connections use mutual TLS 1.3 with a private root per cluster.
 
-A peer is identified by its certificate's subject: CN is the node id, OU the role, O the cluster id. Host names play no
-part. A server asks for a certificate, and treats a peer without one as anonymous. A client accepts only a server with a
-manager's certificate of its own cluster, unless it dials anonymously and knows no root yet. OpenSSL checks expiry by
-the machine's clock; a link also checks it by the clock port (`Peer.expires_at`).
+A peer is identified by its certificate's subject: CN is the node ID, OU the role, and O the cluster ID. Host names are
+not checked. A server requests a client certificate and treats a client without one as anonymous. A client accepts only
+a manager's certificate from its own cluster, unless it connects anonymously and has no root yet. OpenSSL checks expiry
+against the system clock; a link also checks it against the clock port (`Peer.expires_at`).
 """
 
 from __future__ import annotations
@@ -18,12 +18,13 @@ from swarm.ca.identity import ANONYMOUS, Peer
 from swarm.ports.system.newer_calls import memory_file
 
 KEY_EXCHANGE = "prime256v1"
-"""The curve of the dialler's key exchange: that of the certificates' keys, which every TLS 1.3 server has to support (RFC 8446,
-section 9.1). Some machines' OpenSSL prefers P-384, for which it has no fast code: that triples the cost of a handshake."""
+"""The curve for the client's key exchange. The certificates use it too, and every TLS 1.3 server must support it
+(RFC 8446, section 9.1). Some OpenSSL configurations prefer P-384, which has no optimized implementation and triples
+the cost of a handshake."""
 
 
-def server_context(credentials: Credentials) -> ssl.SSLContext:
-    """The context of the listening port. Proves this node, and checks a client's certificate if it has one."""
+def make_server_context(credentials: Credentials) -> ssl.SSLContext:
+    """Return a server context that presents this node's certificate and verifies the client's, if it sends one."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_OPTIONAL
@@ -33,11 +34,11 @@ def server_context(credentials: Credentials) -> ssl.SSLContext:
     return context
 
 
-def client_context(credentials: Credentials | None, *, anonymous: bool) -> ssl.SSLContext:
-    """The context for dialling. Checks the server against the roots and, unless `anonymous`, proves this node.
+def make_client_context(credentials: Credentials | None, *, anonymous: bool) -> ssl.SSLContext:
+    """Return a client context that verifies the server and, unless `anonymous`, presents this node's certificate.
 
-    Without any root (the first call of a joining machine) nothing is checked: the caller must compare the root
-    certificate that it receives with the digest in its token before it trusts anything.
+    Without a root (a joining machine's first call), the server is not verified. The caller must then compare the root
+    certificate it receives with the digest in its join token before trusting anything.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -49,13 +50,13 @@ def client_context(credentials: Credentials | None, *, anonymous: bool) -> ssl.S
         context.verify_mode = ssl.CERT_NONE
     if not anonymous:
         if credentials is None or not credentials.certificate_pem:
-            raise ValueError("this node has no certificate to prove itself with")
+            raise ValueError("this node has no certificate to authenticate with")
         load_identity(context, credentials)
     return context
 
 
 def load_identity(context: ssl.SSLContext, credentials: Credentials) -> None:
-    """Have the context's later sessions prove this node."""
+    """Load the certificate and private key that the context's future sessions present."""
     # OpenSSL's loader takes only paths; an anonymous memory file keeps the key off every disk.
     descriptor = memory_file("identity")
     try:
@@ -66,14 +67,14 @@ def load_identity(context: ssl.SSLContext, credentials: Credentials) -> None:
         os.close(descriptor)
 
 
-def peer_of_stream(stream: ssl.SSLObject) -> Peer:
-    """The peer at the other end after a handshake. Anonymous if it has no certificate, or if none was checked.
+def identify_peer(session: ssl.SSLObject) -> Peer:
+    """Return the peer of a completed handshake, or `ANONYMOUS` if it sent no certificate or was not verified.
 
-    Raises `CertificateError` for a certificate of our root that names no node, role or cluster.
+    Raise `CertificateError` if a certificate signed by our root lacks the node ID, role or cluster ID.
     """
-    if not stream.getpeercert():
+    if not session.getpeercert():
         return ANONYMOUS
-    certificate = stream.getpeercert(binary_form=True)
+    certificate = session.getpeercert(binary_form=True)
     assert certificate is not None
     return peer_of(certificate)
 
@@ -85,11 +86,11 @@ def drops_root(before_pem: bytes, after_pem: bytes) -> bool:
     return not {*load_certificates(before_pem)} <= {*load_certificates(after_pem)}
 
 
-def explain(error: BaseException | None, *, is_user: bool = False) -> str:
-    """A TLS failure in words for the dialling user.
+def explain_tls_error(error: BaseException | None, *, is_user: bool = False) -> str:
+    """Return a message that explains a TLS failure to the user of the client.
 
-    Empty for other errors, and when the connection merely broke off. With `is_user`, the certificate on this side is a
-    user's login and not a node's.
+    Return "" for other errors, including a lost connection. `is_user` means that the client has a user's login rather
+    than a node's certificate.
     """
     if isinstance(error, ssl.SSLCertVerificationError):
         if "expired" in error.verify_message or "not yet valid" in error.verify_message:
@@ -97,14 +98,14 @@ def explain(error: BaseException | None, *, is_user: bool = False) -> str:
         if is_user:
             return _USER_UNKNOWN_SERVER
         return (
-            "its certificate is not of this node's cluster: the address belongs to another cluster, is not swarm's, or "
+            "its certificate is not from this node's cluster: the address belongs to another cluster, is not swarm's, or "
             "runs a backup from before the cluster's root was replaced"
         )
     if not isinstance(error, ssl.SSLError) or isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
         return ""
     reason = (error.reason or "").upper()
-    for mark, text in (_USER_ALERTS if is_user else _ALERTS).items():
-        if mark in reason:
+    for alert, text in (_USER_ALERTS if is_user else _ALERTS).items():
+        if alert in reason:
             return text
     return f"TLS failed: {error.reason or error}"
 
@@ -113,9 +114,9 @@ _ALERTS: Mapping[str, str] = {
     "UNKNOWN_CA": "it does not know the root of this node's certificate: this node belongs to another cluster, or was "
     "away while the cluster's root was replaced and has to join again",
     "CERTIFICATE_EXPIRED": "it says that this node's certificate has expired; compare the clocks, or join again",
-    "BAD_CERTIFICATE": "it refuses this node's certificate; compare the clocks of both machines",
-    "CERTIFICATE_UNKNOWN": "it refuses this node's certificate; compare the clocks of both machines",
-    "CERTIFICATE_REVOKED": "it refuses this node's certificate",
+    "BAD_CERTIFICATE": "it rejected this node's certificate; compare the clocks of both machines",
+    "CERTIFICATE_UNKNOWN": "it rejected this node's certificate; compare the clocks of both machines",
+    "CERTIFICATE_REVOKED": "it rejected this node's certificate",
     "WRONG_VERSION_NUMBER": "something that does not speak TLS answers there; is this swarm's port?",
     "HTTP_REQUEST": "something that does not speak TLS answers there; is this swarm's port?",
     "PROTOCOL_VERSION": "it does not speak TLS 1.3; is this swarm's port?",
@@ -125,11 +126,11 @@ _USER_ALERTS: Mapping[str, str] = {
     "UNKNOWN_CA": "this login has ended because the cluster's root certificate was replaced; ask an admin for a new "
     "invitation",
     "CERTIFICATE_EXPIRED": "this login has expired; ask an admin for a new invitation",
-    "BAD_CERTIFICATE": "it refuses this login; compare the clocks of both machines",
-    "CERTIFICATE_UNKNOWN": "it refuses this login; compare the clocks of both machines",
-    "CERTIFICATE_REVOKED": "it refuses this login",
+    "BAD_CERTIFICATE": "it rejected this login; compare the clocks of both machines",
+    "CERTIFICATE_UNKNOWN": "it rejected this login; compare the clocks of both machines",
+    "CERTIFICATE_REVOKED": "it rejected this login",
 }
 _USER_UNKNOWN_SERVER = (
-    "this login does not know its certificate: the cluster's root certificate was replaced, which ends all logins, or the "
-    "address belongs to another cluster now; ask an admin for a new invitation"
+    "this login does not trust the server's certificate: the cluster's root certificate was replaced, which ends all "
+    "logins, or the address belongs to another cluster now; ask an admin for a new invitation"
 )

@@ -1,11 +1,11 @@
-"""TLS over a byte stream, with one turn of the loop per message.
+"""A TLS stream that needs only one event loop iteration per message.
 
-Bytes that the kernel accepts at once are sent in the caller's turn, and received bytes are decrypted in the turn in
-which they were read. Trio's own TLS stream is general (renegotiation, any stream, a checkpoint before and after each
-step): it needs four turns of the loop to send one small message and three to receive one, and a committed write crosses
-this layer eight times.
+Data that the kernel accepts immediately is sent without yielding, and received data is decrypted in the iteration that
+read it. `trio.SSLStream` is more general (it supports renegotiation, and has checkpoints around every step), so it
+needs four iterations to send a small message and three to receive one. A committed write crosses this layer eight
+times. `docs/design/wire.md` has the measurements.
 
-TLS 1.3 has no renegotiation, so reading and writing do not interfere. The cryptography is OpenSSL's, through the
+TLS 1.3 has no renegotiation, so reads and writes are independent. All cryptography is done by OpenSSL, through the
 standard library's `SSLObject`.
 """
 
@@ -16,61 +16,63 @@ import ssl
 import trio
 
 from swarm.runtime.passes import PassGate, PassQueue
-from swarm.wire.websocket.streams import ByteStream, carrier
+from swarm.wire.websocket.streams import ByteStream, make_raw_io
 
 READ_BYTES_MAX = 256 * 1024
-"""Most bytes decrypted at once: two full batches of frames."""
+"""Default limit on the bytes decrypted per call: two full batches of multiplexer frames."""
 RECORD_BYTES = 16 * 1024
-"""The longest TLS record, and so the most that one OpenSSL read returns."""
+"""Maximum size of a TLS record, and therefore of one OpenSSL read."""
 
 
 class TlsStream(trio.abc.Stream):
-    """One side of a TLS session over `raw`, which it owns. One task receives at a time; any number may send.
+    """One side of a TLS session over `raw`, which it owns. Only one task may receive at a time; any number may send.
 
-    The end of `raw` ends the stream, with or without a TLS close: the layers above count whole messages.
+    EOF on `raw` ends the stream even without a TLS close_notify. That is safe because the layers above delimit their
+    own messages, and so detect truncation.
     """
 
     def __init__(self, raw: ByteStream, context: ssl.SSLContext, *, server_side: bool = False) -> None:
         self.raw = raw
-        self._carrier = carrier(raw)
+        self._io = make_raw_io(raw)
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.session: ssl.SSLObject = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
-        """Public for access to the peer's certificate."""
+        """The OpenSSL session, exposed for access to the peer's certificate."""
         self.gate: PassGate | None = None
-        """Decides when arrived bytes are read. None: at once."""
-        self._sending = trio.StrictFIFOLock()
-        """Held by the sender that waits for the kernel to accept more; later bytes queue behind it."""
-        self._rest = b""
-        """Encrypted bytes that the kernel has not accepted yet, and that the holder of `_sending` is not sending."""
-        self._unread = False
-        """OpenSSL may hold more of a record than was requested; asking it would cost a switch between threads."""
+        """If set, delays reads while the event loop is busy."""
+        self._send_lock = trio.StrictFIFOLock()
+        """Held by the sender that is waiting for the kernel to accept more data. Later senders queue behind it."""
+        self._unsent = b""
+        """Encrypted bytes that the kernel has not accepted, excluding those that the lock holder is sending."""
+        self._may_have_plaintext = False
+        """Whether OpenSSL may still hold part of a record. Tracked here because asking OpenSSL releases the GIL,
+        which can cost a thread switch."""
         self._broken = False
-        """Half a record may have been sent, or OpenSSL has given up: the session can neither send nor receive."""
+        """Whether the session is unusable, because a partial record may have been sent or OpenSSL reported an error."""
         self._failure: ssl.SSLError | None = None
-        """OpenSSL's error when it gave up, repeated to later callers."""
+        """The OpenSSL error that broke the session. Later callers get it as the cause of their exception."""
 
     # --- handshake ---------------------------------------------------------------------------------------------------
-    async def do_handshake(self, line: PassQueue | None = None) -> None:
-        """Make the TLS handshake. Raises `trio.BrokenResourceError`, caused by the `ssl.SSLError` that says why.
+    async def do_handshake(self, queue: PassQueue | None = None) -> None:
+        """Perform the TLS handshake. On failure, raise `trio.BrokenResourceError` with the `ssl.SSLError` as its cause.
 
-        The first step with cryptography waits for its turn in `line`. The next ones then come at the same rate. If they
-        waited as well, then behind all that have not begun, and hundreds would be half done at the same time.
+        Only the first cryptographic step waits in `queue`, which also paces the later steps. If those waited too, they
+        would queue behind every handshake that has not started, leaving hundreds half finished at once.
         """
         while True:
-            if line is not None and self._incoming.pending:
-                await line.turn()
-                line = None
+            if queue is not None and self._incoming.pending:
+                await queue.turn()
+                queue = None
             try:
                 self.session.do_handshake()
             except ssl.SSLWantReadError:
                 await self.send(b"")
-                data = await self._carrier.receive()
+                data = await self._io.receive()
                 if data:
                     self._incoming.write(data)
                 else:
                     self._incoming.write_eof()
             except ssl.SSLError as error:
-                raise self._break(error) from error
+                raise self._mark_broken(error) from error
             else:
                 return await self.send(b"")
 
@@ -81,7 +83,7 @@ class TlsStream(trio.abc.Stream):
 
     # --- data --------------------------------------------------------------------------------------------------------
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Everything that has arrived, at most `max_bytes`; empty at the end."""
+        """Return up to `max_bytes` of decrypted data, or b"" at the end of the stream."""
         limit = READ_BYTES_MAX if max_bytes is None else max_bytes
         while True:
             data = self._decrypt(limit)
@@ -91,95 +93,97 @@ class TlsStream(trio.abc.Stream):
                 await self.send(b"")
             if data:
                 return data
-            received = await self._carrier.receive(self.gate)
+            received = await self._io.receive(self.gate)
             if not received:
                 return b""
             self._incoming.write(received)
 
     def _decrypt(self, limit: int) -> bytes | None:
-        """The decrypted bytes that are available, possibly none. None after the peer's TLS close."""
-        self._check()
+        """Return the available plaintext, which may be empty, or None after the peer's close_notify."""
+        self._raise_if_broken()
         session, incoming = self.session, self._incoming
         parts: list[bytes] = []
         size = 0
         try:
-            while size < limit and (incoming.pending or self._unread):
+            while size < limit and (incoming.pending or self._may_have_plaintext):
                 wanted = min(limit - size, RECORD_BYTES)
                 part = session.read(wanted)
-                if not part:  # the peer's TLS close; the next read reports it again
-                    self._unread = True
+                if not part:  # the peer's close_notify; the next read reports it again
+                    self._may_have_plaintext = True
                     if not parts:
                         return None
                     break
-                self._unread = len(part) == wanted
+                self._may_have_plaintext = len(part) == wanted
                 size += len(part)
                 parts.append(part)
         except ssl.SSLWantReadError:
-            self._unread = False
-        except ssl.SSLZeroReturnError:  # the same, once this side has closed too
-            self._unread = True
+            self._may_have_plaintext = False
+        except ssl.SSLZeroReturnError:  # the peer's close_notify, after this side has sent its own
+            self._may_have_plaintext = True
             if not parts:
                 return None
         except ssl.SSLError as error:
-            broken = self._break(error)
-            if not parts:  # else the bytes before the damage are read first
+            broken = self._mark_broken(error)
+            if not parts:  # otherwise deliver the intact data first; the next call raises
                 raise broken from error
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     async def send(self, data: bytes) -> None:
-        """As `send_all`, without yielding to other tasks when the kernel accepts everything at once."""
+        """Send like `send_all`, but without yielding if the kernel accepts everything immediately."""
         if not self.begin(data):
             await self.finish()
 
-    def begin(self, head: bytes, data: bytes = b"") -> bool:
-        """Encrypt, and send what the kernel accepts at once. True when that is everything; otherwise call `finish`."""
-        self._check()
+    def begin(self, header: bytes, data: bytes = b"") -> bool:
+        """Encrypt `header` and `data`, and send as much as the kernel accepts without blocking.
+
+        Return True if everything was sent. Otherwise the caller must await `finish`.
+        """
+        self._raise_if_broken()
         try:
             if len(data) < RECORD_BYTES:  # one record: cheaper to send than two, though it copies more
-                data, head = head + data, b""
-            if head:
-                self.session.write(head)
+                data, header = header + data, b""
+            if header:
+                self.session.write(header)
             if data:
                 self.session.write(data)
         except ssl.SSLError as error:
-            raise self._break(error) from error
-        return not self._sending.locked() and not self._rest and self._flushed()
+            raise self._mark_broken(error) from error
+        # Writing directly while earlier bytes are still waiting would reorder the records.
+        return not self._send_lock.locked() and not self._unsent and self._try_flush()
 
     async def finish(self) -> None:
-        """Wait until everything that was begun has been sent.
-
-        Raises `trio.BrokenResourceError` if the stream breaks first.
-        """
-        async with self._sending:
-            self._check()
+        """Wait until all data passed to `begin` is sent. Raise `trio.BrokenResourceError` if the stream breaks
+        first."""
+        async with self._send_lock:
+            self._raise_if_broken()
             await self._drain()
 
-    def _flushed(self) -> bool:
-        """Whether the kernel has accepted everything that was encrypted."""
+    def _try_flush(self) -> bool:
+        """Send pending encrypted bytes without blocking, and return whether the kernel accepted all of them."""
         if not self._outgoing.pending:
             return True
         data = self._outgoing.read()
         try:
-            taken = self._carrier.send_now(data)
+            sent = self._io.send_now(data)
         except trio.BrokenResourceError:
             self._broken = True
             raise
-        self._rest = data[taken:]
-        return not self._rest
+        self._unsent = data[sent:]
+        return not self._unsent
 
     async def _drain(self) -> None:
-        while self._rest or self._outgoing.pending:
-            rest, self._rest = self._rest or self._outgoing.read(), b""
-            whole = False
+        while self._unsent or self._outgoing.pending:
+            unsent, self._unsent = self._unsent or self._outgoing.read(), b""
+            completed = False
             try:
-                await self.raw.send_all(rest)
-                whole = True
+                await self.raw.send_all(unsent)
+                completed = True
             finally:
-                if not whole:  # a cancelled send may leave half a record
+                if not completed:  # a cancelled send may leave half a record
                     self._broken = True
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Encrypt and send. Cancelling it within a record breaks the stream."""
+        """Encrypt and send. Cancellation in the middle of a record breaks the stream."""
         await trio.lowlevel.checkpoint()
         await self.send(bytes(data))
 
@@ -191,11 +195,11 @@ class TlsStream(trio.abc.Stream):
         self._broken = True
         await self.raw.aclose()
 
-    def _check(self) -> None:
+    def _raise_if_broken(self) -> None:
         if self._broken:
             raise trio.BrokenResourceError("this TLS session is broken") from self._failure
 
-    def _break(self, error: ssl.SSLError) -> trio.BrokenResourceError:
-        # Without its traceback, which refers to this stream: 50 KB would wait for the garbage collector.
+    def _mark_broken(self, error: ssl.SSLError) -> trio.BrokenResourceError:
+        # The traceback refers to this stream. Keeping it would form a cycle that holds 50 KB until the next collection.
         self._broken, self._failure = True, error.with_traceback(None)
         return trio.BrokenResourceError(f"TLS failed: {error}")

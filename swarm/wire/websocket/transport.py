@@ -1,143 +1,157 @@
-"""One websocket after its handshake, as a `ports.network.net.Transport`.
+"""Implements `ports.network.net.Transport` on an established websocket.
 
-The library trio-websocket makes the handshake, answers pings and closes. Binary messages bypass it: it reads the stream
-through a `LibrarySide`, which gives it the head of the handshake, then only control frames, and everything once the
-connection is ending. So a message costs no task, no queue and no turn of the loop beyond its reader's and its writer's.
+trio-websocket performs the opening handshake, answers pings, and performs the closing handshake. Binary messages bypass
+it. The library reads the connection through a `ControlStream`, which shows it the HTTP head of the handshake, then only
+control frames, and finally everything once the connection is closing. A message therefore needs no extra task, queue or
+event loop iteration besides those of its reader and writer.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from enum import Enum
+from enum import Enum, auto
 
 import trio
 import trio_websocket
 
 from swarm.ca.identity import Peer
 from swarm.ports.network.net import TransportClosed
-from swarm.wire.websocket.frames import POLICY, FramingError, Skipper, Splitter, message_head
-from swarm.wire.websocket.tls import explain
+from swarm.wire.websocket.frames import (
+    POLICY_VIOLATION,
+    FrameParser,
+    FrameSkipper,
+    FramingError,
+    MaskingKeys,
+    encode_frame,
+)
+from swarm.wire.websocket.tls import explain_tls_error
 from swarm.wire.websocket.tls_stream import TlsStream
 
-CLOSE_S = 2.0
-"""Seconds for the closing handshake. Afterwards a peer that does not read is cut off."""
-HEAD_END = b"\r\n\r\n"
-HEAD_BYTES_MAX = 64 * 1024
-"""A longer head is left to the library, which refuses it."""
-UPGRADED = b"HTTP/1.1 101 "
-ASIDE_BYTES_MAX = 64 * 1024
-"""Most bytes of control frames that wait for the library.
-
-Enough for five hundred of the longest, where an honest peer sends one or two.
-"""
-LONG_BYTES = 16 * 1024
-"""Sending a message of this size yields to other tasks afterwards: it has taken as long as a turn may."""
+CLOSE_TIMEOUT_S = 2.0
+"""Time allowed for the closing handshake, after which the connection is closed forcefully."""
+HTTP_HEAD_END = b"\r\n\r\n"
+HTTP_HEAD_BYTES_MAX = 64 * 1024
+"""A longer HTTP head is passed to the library in full, which rejects it."""
+SWITCHING_PROTOCOLS = b"HTTP/1.1 101 "
+CONTROL_BACKLOG_BYTES_MAX = 64 * 1024
+"""Limit on control frames that wait for the library: about 500 of maximum size. A normal peer sends one or two."""
+CHECKPOINT_BYTES = 16 * 1024
+"""Sending a message of at least this size takes long enough that `send` yields to other tasks afterwards."""
 ROOT_REPLACED = "the cluster's root certificate was replaced"
 
 
-class _Gives(Enum):
-    """What the library gets to read."""
+class _Phase(Enum):
+    """Determines which of the received bytes trio-websocket sees."""
 
-    HEAD = "the head of the handshake, and all of it when it is a refusal"
-    ASIDE = "control frames"
-    ALL = "everything"
-    END = "the end alone, be it the peer's close: what else comes behind a refusal means nothing"
+    HANDSHAKE = auto()
+    """The HTTP head of the opening handshake."""
+    CONTROL_ONLY = auto()
+    """Control frames only. The transport reads the stream."""
+    PASSTHROUGH = auto()
+    """Everything, because the handshake was rejected or the connection is closing."""
+    DISCARD = auto()
+    """Only the end of the stream, which is also reported at the peer's close frame. Follows a protocol violation."""
 
 
-class LibrarySide(trio.abc.Stream):
-    """The stream as trio-websocket sees it.
+class ControlStream(trio.abc.Stream):
+    """The view of a TLS stream that trio-websocket gets: the same stream without the incoming data frames.
 
-    Remembers how the stream ended, which the library forgets during its handshake.
+    It also records the error that ended the stream, which the library discards during its handshake.
     """
 
     def __init__(self, stream: TlsStream, *, is_client: bool) -> None:
         self.error: BaseException | None = None
         self.on_end: Callable[[], object] = lambda: None
-        self.unread = b""
-        """Bytes that arrived behind the head."""
+        self.trailing_data = b""
+        """Bytes that arrived together with the HTTP head, and belong to the first frames."""
         self._stream = stream
         self._is_client = is_client
-        self._gives = _Gives.HEAD
-        self._head = b""
-        self._aside = bytearray()
-        self._skipper = Skipper()
-        self._wake = trio.Event()
+        self._phase = _Phase.HANDSHAKE
+        self._http_head = b""
+        self._backlog = bytearray()
+        self._skipper = FrameSkipper()
+        self._wakeup = trio.Event()
 
     @property
-    def is_handed_back(self) -> bool:
-        """Whether the library reads the stream itself again."""
-        return self._gives in (_Gives.ALL, _Gives.END)
+    def is_read_by_library(self) -> bool:
+        """Whether the library reads the TLS stream, so that the transport must not."""
+        return self._phase in (_Phase.PASSTHROUGH, _Phase.DISCARD)
 
-    async def read(self) -> bytes:
-        """Read from the stream itself: everything that is available, empty at the end."""
+    async def read_unfiltered(self) -> bytes:
+        """Return the available bytes of the TLS stream, or b"" at its end."""
         try:
             data = await self._stream.receive_some()
         except trio.BrokenResourceError as error:
-            self._ended(error.__cause__)
+            self._record_end(error.__cause__)
             raise
         if not data:
-            self._ended(None)
+            self._record_end(None)
         return data
 
-    def _ended(self, error: BaseException | None) -> None:
+    def _record_end(self, error: BaseException | None) -> None:
         self.error = self.error or error
         self.on_end()
 
-    def pass_on(self, frames: bytearray) -> None:
-        """Give the library whole control frames. Raises `FramingError` when it does not keep up with them."""
-        if len(self._aside) + len(frames) > ASIDE_BYTES_MAX:
-            raise FramingError(POLICY, "pings that come faster than they are answered")
-        self._aside += frames
-        self._wake.set()
+    def queue_control_frames(self, frames: bytearray) -> None:
+        """Queue complete control frames for the library. Raise `FramingError` if too many are waiting."""
+        if len(self._backlog) + len(frames) > CONTROL_BACKLOG_BYTES_MAX:
+            raise FramingError(POLICY_VIOLATION, "pings arrive faster than they can be answered")
+        self._backlog += frames
+        self._wakeup.set()
 
-    def hand_back(self, rest: bytes) -> None:
-        """Let the library read everything from now on, starting with these bytes."""
-        self._aside += rest
-        self._gives = _Gives.ALL
-        self._wake.set()
+    def start_passthrough(self, unparsed: bytes) -> None:
+        """Let the library read everything from now on, starting with `unparsed`."""
+        self._backlog += unparsed
+        self._phase = _Phase.PASSTHROUGH
+        self._wakeup.set()
 
-    def refuse(self, rest: bytes) -> None:
-        """Discard what arrives from now on, starting with these bytes, until the peer has read why it is refused."""
-        self._skipper.feed(rest)
-        self._gives = _Gives.END
-        self._wake.set()
+    def start_discarding(self, unparsed: bytes) -> None:
+        """Discard `unparsed` and all later input until the peer's close frame arrives.
 
-    # --- as the library calls it -------------------------------------------------------------------------------------
+        Closing a socket with unread input resets the connection, and the peer might never read our close reason.
+        """
+        self._skipper.feed(unparsed)
+        self._phase = _Phase.DISCARD
+        self._wakeup.set()
+
+    # --- called by trio-websocket ------------------------------------------------------------------------------------
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """The bytes that the library gets to see."""
-        if self._gives is _Gives.HEAD:
-            return await self._receive_head()
-        while self._gives is _Gives.ASIDE and not self._aside:
-            self._wake = trio.Event()
-            await self._wake.wait()
-        if self._aside:
-            data = bytes(self._aside)
-            self._aside.clear()
+        """Return the next bytes that the library may see in the current phase."""
+        if self._phase is _Phase.HANDSHAKE:
+            return await self._receive_http_head()
+        while self._phase is _Phase.CONTROL_ONLY and not self._backlog:
+            self._wakeup = trio.Event()
+            await self._wakeup.wait()
+        if self._backlog:
+            data = bytes(self._backlog)
+            self._backlog.clear()
             return data
-        while not self._skipper.closed:
-            data = await self.read()
-            if not data or self._gives is not _Gives.END:
+        while not self._skipper.close_received:
+            data = await self.read_unfiltered()
+            if not data or self._phase is not _Phase.DISCARD:
                 return data
             self._skipper.feed(data)
         return b""
 
-    async def _receive_head(self) -> bytes:
-        data = await self.read()
-        before = len(self._head)
-        self._head += data
-        end = self._head.find(HEAD_END) + len(HEAD_END)
-        if end < len(HEAD_END) and len(self._head) < HEAD_BYTES_MAX:
+    async def _receive_http_head(self) -> bytes:
+        data = await self.read_unfiltered()
+        before = len(self._http_head)
+        self._http_head += data
+        end = self._http_head.find(HTTP_HEAD_END) + len(HTTP_HEAD_END)
+        is_complete = end >= len(HTTP_HEAD_END)
+        if not is_complete and len(self._http_head) < HTTP_HEAD_BYTES_MAX:
             return data
-        if end < len(HEAD_END) or (self._is_client and not self._head.startswith(UPGRADED)):
-            self._gives = _Gives.ALL
+        if not is_complete or (self._is_client and not self._http_head.startswith(SWITCHING_PROTOCOLS)):
+            # The head is too long, or the server rejected the upgrade. No frames follow, but a response body may.
+            self._phase = _Phase.PASSTHROUGH
             return data
-        self._gives = _Gives.ASIDE
-        self.unread = data[end - before :]
-        self._head = b""
+        self._phase = _Phase.CONTROL_ONLY
+        self.trailing_data = data[end - before :]
+        self._http_head = b""
         return data[: end - before]
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send whole frames, between those of messages."""
+        """Send the library's output. Each call holds complete frames, so they never split one of our data frames."""
         await self._stream.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -148,129 +162,134 @@ class LibrarySide(trio.abc.Stream):
 
 
 class WebsocketTransport:
-    """One connection, as a `ports.network.net.Transport`."""
+    """One websocket connection, as a `ports.network.net.PromptTransport`."""
 
     def __init__(
         self,
         connection: trio_websocket.WebSocketConnection,
         stream: TlsStream,
-        side: LibrarySide,
+        control: ControlStream,
         peer: Peer,
         remote_address: str,
         limit: int,
-        distrusted: trio.Event | None = None,
+        masking_keys: MaskingKeys,
+        root_dropped: trio.Event | None = None,
     ) -> None:
-        """`distrusted` is set once the root that verified the peer may no longer be trusted."""
-        self._distrusted = distrusted
+        """Wrap an open websocket. `root_dropped` is set once the root that verified the peer may be untrusted."""
+        self._root_dropped = root_dropped
         self._connection = connection
         self._stream = stream
-        self._side = side
+        self._control = control
         self._peer = peer
         self._remote_address = remote_address
-        self._splitter = Splitter(from_client=connection.is_server, limit=limit)
-        self._refusal: FramingError | None = None
+        self._masking_keys = masking_keys
+        self._parser = FrameParser(from_client=connection.is_server, limit=limit)
+        self._violation: FramingError | None = None
         self.released = trio.Event()
-        """Set once the connection is no longer used, which ends its task."""
+        """Set once the connection is no longer used, which ends its background task."""
 
     @property
     def peer(self) -> Peer:
-        """The peer that the certificate names; fixed for the life of the connection."""
+        """The identity in the peer's certificate. It never changes during a connection."""
         return self._peer
 
     @property
     def remote_address(self) -> str:
-        """host:port of the other side, as seen from here."""
+        """The peer's host:port, as seen from this node."""
         return self._remote_address
 
     async def send(self, data: bytes) -> None:
-        """Send one binary message. A cancelled send may leave half a TLS record: only close afterwards."""
+        """Send one binary message. Cancellation may leave a partial TLS record; only `aclose` is valid after that."""
         if not self.begin(data):
             await self.finish()
-        elif len(data) >= LONG_BYTES:
+        elif len(data) >= CHECKPOINT_BYTES:
             await trio.lowlevel.checkpoint()
 
     def begin(self, data: bytes) -> bool:
-        """Send one binary message as far as the kernel accepts it at once.
+        """Send as much of one binary message as the kernel accepts without blocking.
 
-        True when that is all; otherwise call `finish`.
+        Return True if all of it was sent. Otherwise the caller must await `finish`.
         """
+        # No data frame may follow a close frame (RFC 6455, section 5.5.1).
         if self._connection.closed is not None:
-            raise self._closed()
+            raise self._make_closed_error()
+        key = self._masking_keys.draw() if self._connection.is_client else None
         try:
-            return self._stream.begin(message_head(len(data), from_client=self._connection.is_client), data)
+            return self._stream.begin(*encode_frame(data, key))
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            raise self._broken(error) from error
+            raise self._record_send_error(error) from error
 
     async def finish(self) -> None:
-        """Wait until the kernel has accepted the rest."""
+        """Wait until the kernel has accepted the rest of the message passed to `begin`."""
         try:
             await self._stream.finish()
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            raise self._broken(error) from error
+            raise self._record_send_error(error) from error
 
-    def _broken(self, error: BaseException) -> TransportClosed:
-        self._side.error = self._side.error or error.__cause__
-        return self._closed()
+    def _record_send_error(self, error: BaseException) -> TransportClosed:
+        self._control.error = self._control.error or error.__cause__
+        return self._make_closed_error()
 
     async def receive(self) -> bytes:
-        """The next binary message. Yields to other tasks unless one has already arrived."""
-        messages = self._splitter.messages
-        if self._side.unread:
-            self._take(self._side.unread)
-            self._side.unread = b""
+        """Return the next binary message. This yields to other tasks only if no message is buffered."""
+        messages = self._parser.messages
+        if self._control.trailing_data:
+            self._feed(self._control.trailing_data)
+            self._control.trailing_data = b""
         while not messages:
-            if self._side.is_handed_back:
-                await self._end()
+            if self._control.is_read_by_library:
+                await self._raise_when_closed()
             try:
-                data = await self._side.read()
+                data = await self._control.read_unfiltered()
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 data = b""
-            self._take(data)
-        if self._distrusted is not None and self._distrusted.is_set():
+            self._feed(data)
+        if self._root_dropped is not None and self._root_dropped.is_set():
             raise TransportClosed(f"{self._remote_address}: {ROOT_REPLACED}")
         return messages.popleft()
 
-    def _take(self, data: bytes) -> None:
-        splitter = self._splitter
+    def _feed(self, data: bytes) -> None:
+        """Parse received bytes and forward control frames to the library. Empty `data` means the stream has ended."""
+        parser = self._parser
         try:
-            splitter.feed(data)
-            if splitter.aside:
-                self._side.pass_on(splitter.aside)
-                splitter.aside.clear()
+            parser.feed(data)
+            if parser.control_frames:
+                self._control.queue_control_frames(parser.control_frames)
+                parser.control_frames.clear()
         except FramingError as error:
-            self._refusal = error
-            self._side.refuse(splitter.rest())
+            self._violation = error
+            self._control.start_discarding(parser.take_unparsed())
             raise TransportClosed(f"{self._remote_address}: {error}") from error
-        if splitter.closing or not data:
-            self._side.hand_back(splitter.rest())
+        if parser.close_received or not data:
+            self._control.start_passthrough(parser.take_unparsed())
 
-    async def _end(self) -> None:
-        """Let the library read the end of the connection. Always raises `TransportClosed`, with the reason."""
+    async def _raise_when_closed(self) -> None:
+        """Wait until the library has seen the connection end, then raise `TransportClosed` with the reason."""
         try:
             while True:
                 await self._connection.get_message()
         except trio_websocket.ConnectionClosed as closed:
-            raise self._closed() from closed
+            raise self._make_closed_error() from closed
 
-    def _closed(self) -> TransportClosed:
-        why, reason = explain(self._side.error), self._connection.closed
-        if not why and reason is not None and reason.reason:
-            why = reason.reason
-        if not why:
-            why = "closed" if reason is not None and reason.code == 1000 else "the connection broke off"
-        return TransportClosed(f"{self._remote_address}: {why}")
+    def _make_closed_error(self) -> TransportClosed:
+        reason, close = explain_tls_error(self._control.error), self._connection.closed
+        if not reason and close is not None and close.reason:
+            reason = close.reason
+        if not reason:
+            reason = "closed" if close is not None and close.code == 1000 else "the connection was lost"
+        return TransportClosed(f"{self._remote_address}: {reason}")
 
     async def aclose(self) -> None:
-        """Close in order within `CLOSE_S`, then by force."""
-        if not self._side.is_handed_back:
-            self._side.hand_back(self._splitter.rest())
-        refusal = self._refusal
+        """Perform the closing handshake, and close the stream forcefully if that takes over `CLOSE_TIMEOUT_S`."""
+        if not self._control.is_read_by_library:
+            self._control.start_passthrough(self._parser.take_unparsed())
+        violation = self._violation
         try:
-            with trio.move_on_after(CLOSE_S):
-                if refusal is None:
+            with trio.move_on_after(CLOSE_TIMEOUT_S):
+                if violation is None:
                     await self._connection.aclose()
                 else:
-                    await self._connection.aclose(refusal.code, str(refusal))
+                    await self._connection.aclose(violation.code, str(violation))
         finally:
             self.released.set()
             await trio.aclose_forcefully(self._stream)

@@ -1,4 +1,4 @@
-"""Who has connected and says nothing."""
+"""Tests the eviction of slow handshakes."""
 
 from __future__ import annotations
 
@@ -7,63 +7,63 @@ from typing import Any
 
 import trio
 
-from swarm.wire.websocket.handshake_limiter import PATIENCE_S, Doorway
+from swarm.wire.websocket.handshake_limiter import GRACE_PERIOD_S, HandshakeLimiter
 
 
-async def test_who_says_nothing_gives_way_to_who_waits(autojump_clock: Any) -> None:
-    doorway, ended = Doorway(2), []
+async def test_idle_handshakes_are_evicted_when_a_connection_waits(autojump_clock: Any) -> None:
+    limiter, ended = HandshakeLimiter(2), []
 
-    async def silent(name: str) -> None:
-        with doorway.within() as scope:
+    async def stay_idle(name: str) -> None:
+        with limiter.track_handshake() as scope:
             await trio.sleep_forever()
         ended.append((name, scope.cancelled_caught))
 
     async with trio.open_nursery() as nursery:
         for name in ("a", "b"):
-            await doorway.place()
-            nursery.start_soon(silent, name)
+            await limiter.acquire()
+            nursery.start_soon(stay_idle, name)
         await trio.sleep(60)
-        assert ended == []  # nobody else came
+        assert ended == []  # no other connection is waiting
         began = trio.current_time()
-        await doorway.place()
-        assert trio.current_time() - began == PATIENCE_S
+        await limiter.acquire()
+        assert trio.current_time() - began == GRACE_PERIOD_S
         assert sorted(ended) == [("a", True), ("b", True)]
-        with doorway.within():
+        with limiter.track_handshake():
             pass
         nursery.cancel_scope.cancel()
 
 
-async def test_only_those_give_way_who_have_been_there_for_long(autojump_clock: Any) -> None:
-    doorway, ended = Doorway(2), []
+async def test_only_old_handshakes_are_evicted(autojump_clock: Any) -> None:
+    limiter, ended = HandshakeLimiter(2), []
 
-    async def come(name: str, stay_s: float) -> None:
-        await doorway.place()
-        with doorway.within() as scope:
+    async def connect(name: str, stay_s: float) -> None:
+        await limiter.acquire()
+        with limiter.track_handshake() as scope:
             await trio.sleep(stay_s)
         ended.append((name, scope.cancelled_caught))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(come, "silent", math.inf)
-        nursery.start_soon(come, "in order", PATIENCE_S * 1.5)
-        await trio.sleep(PATIENCE_S * 1.2)
-        for name in ("new", "newer"):  # one gets the place of who was in order, the other has to wait
-            nursery.start_soon(come, name, PATIENCE_S * 0.9)
-        await trio.sleep(PATIENCE_S * 10)
-    assert sorted(ended) == [("in order", False), ("new", False), ("newer", False), ("silent", True)]
+        nursery.start_soon(connect, "silent", math.inf)
+        nursery.start_soon(connect, "normal", GRACE_PERIOD_S * 1.5)
+        await trio.sleep(GRACE_PERIOD_S * 1.2)
+        for name in ("new", "newer"):  # one gets the slot of "normal", the other has to wait
+            nursery.start_soon(connect, name, GRACE_PERIOD_S * 0.9)
+        await trio.sleep(GRACE_PERIOD_S * 10)
+    assert sorted(ended) == [("new", False), ("newer", False), ("normal", False), ("silent", True)]
 
 
-async def test_who_came_just_now_is_let_finish(autojump_clock: Any) -> None:
-    doorway = Doorway(1)
+async def test_recent_handshake_is_allowed_to_finish(autojump_clock: Any) -> None:
+    limiter = HandshakeLimiter(1)
 
-    async def slow() -> None:
-        with doorway.within() as scope:
-            await trio.sleep(PATIENCE_S * 0.9)
+    async def finish_slowly() -> None:
+        with limiter.track_handshake() as scope:
+            await trio.sleep(GRACE_PERIOD_S * 0.9)
         assert not scope.cancelled_caught
 
     async with trio.open_nursery() as nursery:
         for _ in range(5):
-            await doorway.place()
-            nursery.start_soon(slow)
-    await doorway.place()
-    doorway.give_back()
-    await doorway.place()
+            await limiter.acquire()
+            nursery.start_soon(finish_slowly)
+    await limiter.acquire()
+    limiter.release()
+    await limiter.acquire()

@@ -1,9 +1,10 @@
-"""The real network on loopback: who gets in, who does not, and what each is told."""
+"""Tests `WebsocketNet` on loopback: authentication, error messages, and interoperability with trio-websocket."""
 
 from __future__ import annotations
 
 import errno
 import math
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -20,10 +21,10 @@ from swarm.wire.mux.frames import ANONYMOUS_MESSAGE_BYTES_MAX, NODE_MESSAGE_BYTE
 from swarm.wire.websocket import net as websocket
 from swarm.wire.websocket import transport as websocket_transport
 from swarm.wire.websocket.net import WebsocketListener, WebsocketNet, open_net
-from swarm.wire.websocket.streams import UNACKNOWLEDGED_MS, TcpStreams
-from swarm.wire.websocket.tls import client_context, server_context
+from swarm.wire.websocket.streams import TCP_USER_TIMEOUT_MS, TcpStreams
+from swarm.wire.websocket.tls import make_client_context, make_server_context
 from swarm.wire.websocket.tls_stream import TlsStream
-from swarm.wire.websocket.transport import CLOSE_S, LibrarySide
+from swarm.wire.websocket.transport import CLOSE_TIMEOUT_S, ControlStream
 from tests.wire.certs import DAY_S, TestCluster
 
 pytestmark = pytest.mark.integration
@@ -34,13 +35,13 @@ SERVER = HERE.credentials("m1")
 
 
 @asynccontextmanager
-async def served(credentials: Credentials = SERVER) -> AsyncIterator[tuple[WebsocketNet, Listener]]:
+async def serve_on_loopback(credentials: Credentials = SERVER) -> AsyncIterator[tuple[WebsocketNet, Listener]]:
     async with open_net(credentials) as net, net.listen("127.0.0.1:0") as listener:
         yield net, listener
 
 
-async def dialled(listener: Listener, credentials: Credentials | None, anonymous: bool = False) -> str:
-    """The text of the DialError."""
+async def get_dial_error(listener: Listener, credentials: Credentials | None, anonymous: bool = False) -> str:
+    """Dial the listener, expect a `DialError`, and return its message."""
     async with open_net(credentials) as net:
         with pytest.raises(DialError) as caught:
             await net.dial(listener.address, anonymous=anonymous, timeout_s=60)
@@ -48,22 +49,22 @@ async def dialled(listener: Listener, credentials: Credentials | None, anonymous
     return str(caught.value)
 
 
-async def both(net: WebsocketNet, listener: Listener, anonymous: bool = False) -> tuple[Transport, Transport]:
+async def connect_pair(net: WebsocketNet, listener: Listener, anonymous: bool = False) -> tuple[Transport, Transport]:
     near = await net.dial(listener.address, anonymous=anonymous, timeout_s=60)
     return near, await listener.accept()
 
 
-async def test_what_fails_while_a_port_is_listened_on_is_not_lost() -> None:
+async def test_exception_inside_listen_propagates() -> None:
     with pytest.raises(ExceptionGroup) as caught:
-        async with served():
+        async with serve_on_loopback():
             raise LookupError("within")
     assert caught.group_contains(LookupError, match="within")
 
 
 async def test_accepted_connection_delivers_nothing_after_its_root_is_dropped() -> None:
     """This covers a peer that finishes its handshake in time, and sends its Hello after the open links were closed."""
-    async with served() as (server, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
-        near, far = await both(net, listener)
+    async with serve_on_loopback() as (server, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
+        near, far = await connect_pair(net, listener)
         server.set_credentials(evolve(SERVER, root_pem=HERE.root_pem + ELSEWHERE.root_pem))
         await near.send(b"both roots")
         assert await far.receive() == b"both roots"
@@ -83,14 +84,14 @@ async def test_accepted_connection_delivers_nothing_after_its_root_is_dropped() 
     ids=["cross-signed manager", "manager of the new root alone", "expired"],
 )
 async def test_ended_login_is_explained_to_a_user(server: Credentials, age_s: float, text: str) -> None:
-    async with served(server) as (_, listener):
-        said = await dialled(listener, HERE.credentials("anna", PeerRole.PERSON, age_s=age_s))
-    assert text in said and "node" not in said and "join" not in said
+    async with serve_on_loopback(server) as (_, listener):
+        message = await get_dial_error(listener, HERE.credentials("anna", PeerRole.PERSON, age_s=age_s))
+    assert text in message and "node" not in message and "join" not in message
 
 
-async def test_both_sides_know_each_other_and_messages_pass_whole() -> None:
-    async with served() as (_, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
-        near, far = await both(net, listener)
+async def test_peers_are_identified_and_messages_arrive_intact() -> None:
+    async with serve_on_loopback() as (_, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
+        near, far = await connect_pair(net, listener)
         assert (near.peer.role, near.peer.node_id, near.peer.cluster_id) == (PeerRole.MANAGER, "m1", "cluster-a")
         assert (far.peer.role, far.peer.node_id, far.peer.cluster_id) == (PeerRole.WORKER, "w1", "cluster-a")
         assert far.peer.expires_at > 0
@@ -110,14 +111,14 @@ async def test_both_sides_know_each_other_and_messages_pass_whole() -> None:
         await far.aclose()
 
 
-async def test_anonymous_peers_get_in_with_and_without_a_root_and_no_trust_in_what_was_not_checked() -> None:
-    async with served() as (_, listener):
+async def test_anonymous_client_connects_and_identifies_only_a_verified_server() -> None:
+    async with serve_on_loopback() as (_, listener):
         async with open_net(None) as net:
-            near, far = await both(net, listener, anonymous=True)
+            near, far = await connect_pair(net, listener, anonymous=True)
             assert near.peer == ANONYMOUS
             assert far.peer == ANONYMOUS
         async with open_net(HERE.root_only()) as net:
-            near, far = await both(net, listener, anonymous=True)
+            near, far = await connect_pair(net, listener, anonymous=True)
             assert near.peer.node_id == "m1"
             assert far.peer == ANONYMOUS
             with pytest.raises(DialError, match="join a cluster first"):
@@ -125,18 +126,18 @@ async def test_anonymous_peers_get_in_with_and_without_a_root_and_no_trust_in_wh
 
 
 @pytest.mark.parametrize(
-    ("credentials", "most"),
+    ("credentials", "limit"),
     [
         (HERE.root_only(), ANONYMOUS_MESSAGE_BYTES_MAX),
         (HERE.credentials("w1", PeerRole.WORKER), NODE_MESSAGE_BYTES_MAX),
     ],
-    ids=["nobody", "worker"],
+    ids=["anonymous", "worker"],
 )
-async def test_who_is_no_manager_may_send_little(credentials: Credentials, most: int) -> None:
-    async with served() as (_, listener), open_net(credentials) as net:
-        near, far = await both(net, listener, anonymous=most == ANONYMOUS_MESSAGE_BYTES_MAX)
+async def test_message_size_is_limited_for_non_managers(credentials: Credentials, limit: int) -> None:
+    async with serve_on_loopback() as (_, listener), open_net(credentials) as net:
+        near, far = await connect_pair(net, listener, anonymous=limit == ANONYMOUS_MESSAGE_BYTES_MAX)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(near.send, bytes(most + 1))
+            nursery.start_soon(near.send, bytes(limit + 1))
             with pytest.raises(TransportClosed, match="maximum message size"):
                 await far.receive()
         await far.aclose()
@@ -145,53 +146,53 @@ async def test_who_is_no_manager_may_send_little(credentials: Credentials, most:
         await near.aclose()
 
 
-async def test_a_foreign_server_is_refused_by_the_dialler() -> None:
-    async with served(ELSEWHERE.credentials("x")) as (_, listener):
-        text = await dialled(listener, HERE.credentials("w1", PeerRole.WORKER))
+async def test_client_rejects_a_foreign_server() -> None:
+    async with serve_on_loopback(ELSEWHERE.credentials("x")) as (_, listener):
+        text = await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER))
         assert "another cluster" in text
-        assert "another cluster" in await dialled(listener, HERE.root_only(), anonymous=True)
+        assert "another cluster" in await get_dial_error(listener, HERE.root_only(), anonymous=True)
 
 
 async def test_a_worker_cannot_pose_as_a_manager() -> None:
-    async with served(HERE.credentials("w2", PeerRole.WORKER)) as (_, listener):
-        assert "not a manager's" in await dialled(listener, HERE.credentials("w1", PeerRole.WORKER))
+    async with serve_on_loopback(HERE.credentials("w2", PeerRole.WORKER)) as (_, listener):
+        assert "not a manager's" in await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER))
 
 
-async def test_a_foreign_client_is_refused_and_told_why() -> None:
+async def test_foreign_client_is_rejected_with_a_reason() -> None:
     foreign = ELSEWHERE.credentials("x")
     trusting = Credentials(foreign.certificate_pem, foreign.key_pem, HERE.root_pem)
-    async with served() as (_, listener):
-        assert "another cluster" in await dialled(listener, trusting)
+    async with serve_on_loopback() as (_, listener):
+        assert "another cluster" in await get_dial_error(listener, trusting)
         assert isinstance(listener, WebsocketListener)
         with trio.fail_after(60):
             while listener.failed_handshakes != 1:  # a counter has no event
                 await trio.sleep(0.01)
 
 
-async def test_without_the_alert_the_dialler_still_gets_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_gets_a_clear_error_without_a_tls_alert(monkeypatch: pytest.MonkeyPatch) -> None:
     async def close_only(stream: TlsStream) -> None:
         await trio.aclose_forcefully(stream)
 
     monkeypatch.setattr(websocket, "_send_alert", close_only)
     foreign = ELSEWHERE.credentials("x")
     trusting = Credentials(foreign.certificate_pem, foreign.key_pem, HERE.root_pem)
-    async with served() as (_, listener):
-        assert "refuses this node's certificate" in await dialled(listener, trusting)
+    async with serve_on_loopback() as (_, listener):
+        assert "rejected this node's certificate" in await get_dial_error(listener, trusting)
 
 
-async def test_an_expired_client_is_refused_and_told_why() -> None:
-    async with served() as (_, listener):
-        assert "has expired" in await dialled(listener, HERE.credentials("w1", PeerRole.WORKER, age_s=2 * DAY_S))
+async def test_expired_client_is_rejected_with_a_reason() -> None:
+    async with serve_on_loopback() as (_, listener):
+        assert "has expired" in await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER, age_s=2 * DAY_S))
 
 
-async def test_an_expired_server_is_refused() -> None:
-    async with served(HERE.credentials("m1", age_s=2 * DAY_S)) as (_, listener):
-        assert "not valid now" in await dialled(listener, HERE.credentials("w1", PeerRole.WORKER))
+async def test_expired_server_is_rejected() -> None:
+    async with serve_on_loopback(HERE.credentials("m1", age_s=2 * DAY_S)) as (_, listener):
+        assert "not valid now" in await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER))
 
 
-async def test_dialling_nothing_and_something_else() -> None:
+async def test_dial_errors_name_their_cause() -> None:
     async with open_net(SERVER) as net:
-        async with served() as (_, listener):
+        async with serve_on_loopback() as (_, listener):
             address = listener.address
         with pytest.raises(DialError, match="is swarm running there"):
             await net.dial(address, timeout_s=60)
@@ -205,61 +206,61 @@ async def test_dialling_nothing_and_something_else() -> None:
 
             nursery.start_soon(trio.serve_listeners, answer, [plain])
             with pytest.raises(DialError, match="does not speak TLS"):
-                await net.dial(TcpAddress(plain), timeout_s=60)
+                await net.dial(get_address(plain), timeout_s=60)
             nursery.cancel_scope.cancel()
         [silent] = await trio.open_tcp_listeners(0, host="127.0.0.1")
         with pytest.raises(DialError, match="did not finish the handshake within 1 s"):
-            await net.dial(TcpAddress(silent), timeout_s=1)
+            await net.dial(get_address(silent), timeout_s=1)
         await silent.aclose()
 
 
-def TcpAddress(listener: trio.SocketListener) -> str:
+def get_address(listener: trio.SocketListener) -> str:
     return TcpStreams().local_address(listener)
 
 
-async def test_both_ends_give_a_connection_up_that_nobody_acknowledges() -> None:
-    """Else managers whose network was gone for a while find each other only when TCP tries again."""
+async def test_both_ends_set_tcp_user_timeout() -> None:
+    """Without it, managers reconnect after an outage only at TCP's next retransmission."""
     streams = TcpStreams()
     (listener,) = await streams.listen("127.0.0.1", 0)
     host, _, port = streams.local_address(listener).rpartition(":")
     async with listener, await streams.connect(host, int(port)) as near, await listener.accept() as far:
         for end in (near, far):
             assert isinstance(end, trio.SocketStream)
-            assert end.getsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_USER_TIMEOUT) == UNACKNOWLEDGED_MS
+            assert end.getsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_USER_TIMEOUT) == TCP_USER_TIMEOUT_MS
 
 
-async def test_a_taken_port_is_named() -> None:
-    async with served() as (net, listener):
-        with pytest.raises(DialError, match="another program has the port"):
+async def test_port_in_use_is_reported() -> None:
+    async with serve_on_loopback() as (net, listener):
+        with pytest.raises(DialError, match="another program is using the port"):
             async with net.listen(listener.address):
                 pass
 
 
-async def test_new_credentials_are_used_from_the_next_connection_on() -> None:
-    async with served() as (server, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
-        _, before = await both(net, listener)
+async def test_new_credentials_apply_to_new_connections() -> None:
+    async with serve_on_loopback() as (server, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
+        _, before = await connect_pair(net, listener)
         net.set_credentials(HERE.credentials("w1", PeerRole.MANAGER))
         server.set_credentials(HERE.credentials("m2"))
-        near, far = await both(net, listener)
+        near, far = await connect_pair(net, listener)
         assert (before.peer.role, far.peer.role) == (PeerRole.WORKER, PeerRole.MANAGER)
         assert near.peer.node_id == "m2"
 
 
-async def test_closing_on_a_peer_that_does_not_read_is_bounded() -> None:
-    async with served() as (_, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
-        near, _ = await both(net, listener)
+async def test_close_times_out_if_the_peer_does_not_read() -> None:
+    async with serve_on_loopback() as (_, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
+        near, _ = await connect_pair(net, listener)
         with trio.move_on_after(0.5):
             while True:
                 await near.send(bytes(1 << 20))
-        with trio.fail_after(CLOSE_S + 30):
+        with trio.fail_after(CLOSE_TIMEOUT_S + 30):
             await near.aclose()
 
 
-async def test_any_websocket_client_is_served_with_pings_fragments_and_closing() -> None:
-    async with served() as (_, listener):
+async def test_library_client_can_ping_fragment_and_close() -> None:
+    async with serve_on_loopback() as (_, listener):
         host, port = listener.address.rsplit(":", 1)
         stream = TlsStream(
-            await trio.open_tcp_stream(host, int(port)), client_context(HERE.root_only(), anonymous=True)
+            await trio.open_tcp_stream(host, int(port)), make_client_context(HERE.root_only(), anonymous=True)
         )
         await stream.do_handshake()
         async with trio.open_nursery() as nursery:
@@ -291,10 +292,98 @@ async def test_any_websocket_client_is_served_with_pings_fragments_and_closing()
         await trio.aclose_forcefully(stream)
 
 
-async def over_tls(listener: Listener) -> TlsStream:
-    """To the port, as a program that is no swarm would."""
+@asynccontextmanager
+async def dial_library_server() -> AsyncIterator[tuple[Transport, trio_websocket.WebSocketConnection, RecordingStream]]:
+    """Connect our client to a server made only of trio-websocket and `trio.SSLStream`."""
+    [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    accepted, servers = trio.open_memory_channel[tuple[trio_websocket.WebSocketConnection, RecordingStream]](1)
+    async with listener, open_net(HERE.credentials("w1", PeerRole.WORKER)) as net, trio.open_nursery() as nursery:
+
+        async def accept() -> None:
+            context = make_server_context(SERVER)
+            tls = trio.SSLStream(await listener.accept(), context, server_side=True, https_compatible=True)
+            async with RecordingStream(tls) as stream:
+                request = await trio_websocket.wrap_server_stream(nursery, stream)
+                await accepted.send((await request.accept(), stream))
+                await trio.sleep_forever()
+
+        nursery.start_soon(accept)
+        with trio.fail_after(60):
+            client = await net.dial(get_address(listener), timeout_s=60)
+            yield client, *await servers.receive()
+        nursery.cancel_scope.cancel()
+
+
+class RecordingStream(trio.abc.Stream):
+    """Records the bytes that are received from a stream."""
+
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self._stream = stream
+        self.received = bytearray()
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        data = bytes(await self._stream.receive_some(max_bytes))
+        self.received += data
+        return data
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await self._stream.send_all(data)
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await self._stream.wait_send_all_might_not_block()
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
+
+
+async def test_library_server_can_echo_ping_fragment_and_close() -> None:
+    async with dial_library_server() as (client, server, stream), trio.open_nursery() as nursery:
+        for size in (0, 125, 126, 1025, 65_535, 65_536, 500_001):
+            message = os.urandom(size)
+            nursery.start_soon(client.send, message)
+            assert await server.get_message() == message
+            nursery.start_soon(server.send_message, message)
+            assert await client.receive() == message
+
+        async def ping_between_fragments_then_close() -> None:
+            frames = FrameProtocol(False, [])
+            await stream.send_all(frames.send_data(b"in ", fin=False))
+            await server.ping(b"are you there")  # returns when the matching pong has arrived
+            await stream.send_all(frames.send_data(b"parts"))
+            await server.aclose(1001, "going away")
+
+        nursery.start_soon(ping_between_fragments_then_close)
+        assert await client.receive() == b"in parts"
+        with pytest.raises(TransportClosed, match="going away"):
+            await client.receive()
+        await client.aclose()
+
+
+async def test_library_server_sees_a_normal_close() -> None:
+    async with dial_library_server() as (client, server, _):
+        await client.aclose()
+        with pytest.raises(trio_websocket.ConnectionClosed) as caught:
+            await server.get_message()
+        assert caught.value.reason is not None and caught.value.reason.code == 1000
+
+
+async def test_client_masks_each_frame_with_a_new_key() -> None:
+    async with dial_library_server() as (client, server, stream):
+        keys = set()
+        for _ in range(20):
+            stream.received.clear()
+            await client.send(b"same")
+            assert await server.get_message() == b"same"
+            keys.add(bytes(stream.received[2:6]))
+        assert len(keys) == 20
+
+
+async def connect_tls(listener: Listener) -> TlsStream:
+    """Open a plain TLS connection to the listener, without a websocket handshake."""
     host, port = listener.address.rsplit(":", 1)
-    stream = TlsStream(await trio.open_tcp_stream(host, int(port)), client_context(HERE.root_only(), anonymous=True))
+    stream = TlsStream(
+        await trio.open_tcp_stream(host, int(port)), make_client_context(HERE.root_only(), anonymous=True)
+    )
     await stream.do_handshake()
     return stream
 
@@ -305,9 +394,9 @@ REQUEST = (
 )
 
 
-async def test_a_message_that_comes_along_with_the_request_is_not_lost() -> None:
-    async with served() as (_, listener):
-        stream = await over_tls(listener)
+async def test_message_sent_with_the_upgrade_request_is_delivered() -> None:
+    async with serve_on_loopback() as (_, listener):
+        stream = await connect_tls(listener)
         await stream.send(REQUEST + bytes(FrameProtocol(True, []).send_data(b"early")))
         with trio.fail_after(60):
             far = await listener.accept()
@@ -315,9 +404,9 @@ async def test_a_message_that_comes_along_with_the_request_is_not_lost() -> None
         await trio.aclose_forcefully(stream)
 
 
-async def test_who_asks_for_another_page_is_told_what_this_port_is() -> None:
-    async with served() as (_, listener):
-        stream = await over_tls(listener)
+async def test_unknown_path_gets_a_404_with_an_explanation() -> None:
+    async with serve_on_loopback() as (_, listener):
+        stream = await connect_tls(listener)
         await stream.send(REQUEST.replace(b"/swarm/1", b"/index.html"))
         answer = b""
         with trio.fail_after(60):
@@ -328,15 +417,15 @@ async def test_who_asks_for_another_page_is_told_what_this_port_is() -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "told"),
+    ("answer", "expected"),
     [
         (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", r"answers as a web server \(status 403\)"),
         (b"SSH-2.0-OpenSSH\r\n\r\n", "the handshake failed"),
     ],
 )
-async def test_a_tls_server_that_is_no_swarm_is_named(answer: bytes, told: str) -> None:
+async def test_non_swarm_tls_server_is_reported(answer: bytes, expected: str) -> None:
     async def serve(raw: trio.SocketStream) -> None:
-        stream = TlsStream(raw, server_context(SERVER), server_side=True)
+        stream = TlsStream(raw, make_server_context(SERVER), server_side=True)
         await stream.do_handshake()
         await stream.receive_some()
         await stream.send(answer)
@@ -344,14 +433,14 @@ async def test_a_tls_server_that_is_no_swarm_is_named(answer: bytes, told: str) 
     async with trio.open_nursery() as nursery, open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
         [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, serve, [listener])
-        with pytest.raises(DialError, match=told):
-            await net.dial(TcpAddress(listener), timeout_s=60)
+        with pytest.raises(DialError, match=expected):
+            await net.dial(get_address(listener), timeout_s=60)
         nursery.cancel_scope.cancel()
 
 
-async def test_who_connects_and_says_nothing_is_sent_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(websocket, "HANDSHAKE_S", 0.05)
-    async with served() as (_, listener):
+async def test_idle_connection_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(websocket, "HANDSHAKE_TIMEOUT_S", 0.05)
+    async with serve_on_loopback() as (_, listener):
         host, port = listener.address.rsplit(":", 1)
         silent = await trio.open_tcp_stream(host, int(port))
         with trio.fail_after(60):
@@ -359,7 +448,7 @@ async def test_who_connects_and_says_nothing_is_sent_away(monkeypatch: pytest.Mo
         await silent.aclose()
 
 
-async def test_a_port_that_closes_ends_the_connections_that_nobody_took() -> None:
+async def test_closing_the_listener_closes_unaccepted_connections() -> None:
     async with open_net(SERVER) as server, open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
         async with server.listen("127.0.0.1:0") as listener:
             near = await net.dial(listener.address, timeout_s=60)
@@ -368,30 +457,30 @@ async def test_a_port_that_closes_ends_the_connections_that_nobody_took() -> Non
         await near.aclose()
 
 
-async def test_a_node_without_a_certificate_takes_no_connections() -> None:
+async def test_node_without_a_certificate_rejects_connections() -> None:
     async with open_net(HERE.root_only()) as server, server.listen("127.0.0.1:0") as listener:
-        assert "broke off" in await dialled(listener, HERE.credentials("w1", PeerRole.WORKER))
+        assert "was lost" in await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER))
 
 
-async def test_a_machine_that_was_out_of_descriptors_goes_on_accepting(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_listener_recovers_from_running_out_of_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
     accept, refused = trio.SocketListener.accept, iter([OSError(errno.EMFILE, "Too many open files")])
 
-    async def scarce(listener: trio.SocketListener) -> trio.SocketStream:
+    async def fail_once(listener: trio.SocketListener) -> trio.SocketStream:
         for error in refused:
             raise error
         return await accept(listener)
 
-    monkeypatch.setattr(trio.SocketListener, "accept", scarce)
-    async with served() as (_, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
-        near, _ = await both(net, listener)
+    monkeypatch.setattr(trio.SocketListener, "accept", fail_once)
+    async with serve_on_loopback() as (_, listener), open_net(HERE.credentials("w1", PeerRole.WORKER)) as net:
+        near, _ = await connect_pair(net, listener)
         assert near.peer.node_id == "m1"
 
 
-async def test_a_text_message_ends_the_connection_with_the_reason() -> None:
-    async with served() as (_, listener):
+async def test_text_message_closes_the_connection_with_code_1003() -> None:
+    async with serve_on_loopback() as (_, listener):
         host, port = listener.address.rsplit(":", 1)
         stream = TlsStream(
-            await trio.open_tcp_stream(host, int(port)), client_context(HERE.root_only(), anonymous=True)
+            await trio.open_tcp_stream(host, int(port)), make_client_context(HERE.root_only(), anonymous=True)
         )
         await stream.do_handshake()
         async with trio.open_nursery() as nursery:
@@ -409,14 +498,14 @@ async def test_a_text_message_ends_the_connection_with_the_reason() -> None:
         await trio.aclose_forcefully(stream)
 
 
-async def test_a_refusal_ends_with_the_answer_of_the_peer_and_not_with_the_time_for_it(
+async def test_close_after_a_violation_ends_at_the_peers_close_frame(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(websocket_transport, "CLOSE_S", math.inf)
-    async with served() as (_, listener):
+    monkeypatch.setattr(websocket_transport, "CLOSE_TIMEOUT_S", math.inf)
+    async with serve_on_loopback() as (_, listener):
         host, port = listener.address.rsplit(":", 1)
         stream = TlsStream(
-            await trio.open_tcp_stream(host, int(port)), client_context(HERE.root_only(), anonymous=True)
+            await trio.open_tcp_stream(host, int(port)), make_client_context(HERE.root_only(), anonymous=True)
         )
         await stream.do_handshake()
         async with trio.open_nursery() as nursery:
@@ -425,7 +514,7 @@ async def test_a_refusal_ends_with_the_answer_of_the_peer_and_not_with_the_time_
             nursery.start_soon(client.send_message, bytes(3 << 20))
             with pytest.raises(TransportClosed, match="maximum message size"):
                 await far.receive()
-            with trio.fail_after(60):  # this client, as others, leaves it to the server to close the connection
+            with trio.fail_after(60):  # like most clients, this one waits for the server to close the connection
                 await far.aclose()
             with pytest.raises(trio_websocket.ConnectionClosed) as caught:
                 await client.get_message()
@@ -434,11 +523,11 @@ async def test_a_refusal_ends_with_the_answer_of_the_peer_and_not_with_the_time_
         await trio.aclose_forcefully(stream)
 
 
-async def test_pings_that_come_faster_than_they_are_answered_end_the_connection() -> None:
-    async with served() as (_, listener):
+async def test_ping_flood_closes_the_connection() -> None:
+    async with serve_on_loopback() as (_, listener):
         host, port = listener.address.rsplit(":", 1)
         stream = TlsStream(
-            await trio.open_tcp_stream(host, int(port)), client_context(HERE.root_only(), anonymous=True)
+            await trio.open_tcp_stream(host, int(port)), make_client_context(HERE.root_only(), anonymous=True)
         )
         await stream.do_handshake()
         async with trio.open_nursery() as nursery:
@@ -452,26 +541,26 @@ async def test_pings_that_come_faster_than_they_are_answered_end_the_connection(
         await trio.aclose_forcefully(stream)
 
 
-async def test_messages_that_come_with_the_head_of_the_handshake_are_not_lost() -> None:
+async def test_data_after_the_http_head_is_kept() -> None:
     for is_client in (True, False):
         status = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n"
         head = status if is_client else b"GET /swarm/1 HTTP/1.1\r\nUpgrade: websocket\r\n\r\n"
         whole = head + b"frames"
         for cut, unread in ((1, b"frames"), (len(head) - 2, b"frames"), (len(head), b""), (len(head) + 3, b"fra")):
-            side = LibrarySide(Pieces([whole[:cut], whole[cut:]]), is_client=is_client)  # type: ignore[arg-type]
+            control = ControlStream(ChunkedStream([whole[:cut], whole[cut:]]), is_client=is_client)  # type: ignore[arg-type]
             given = b""
             while len(given) < len(head):
-                given += await side.receive_some()
+                given += await control.receive_some()
             assert given == head
-            assert side.unread == unread
-            assert not side.is_handed_back
-    refused = LibrarySide(Pieces([b"HTTP/1.1 404 Not Found\r\n\r\nbo", b"dy"]), is_client=True)  # type: ignore[arg-type]
+            assert control.trailing_data == unread
+            assert not control.is_read_by_library
+    refused = ControlStream(ChunkedStream([b"HTTP/1.1 404 Not Found\r\n\r\nbo", b"dy"]), is_client=True)  # type: ignore[arg-type]
     assert await refused.receive_some() == b"HTTP/1.1 404 Not Found\r\n\r\nbo"
     assert await refused.receive_some() == b"dy"
 
 
-class Pieces:
-    """A stream of which only reading is asked."""
+class ChunkedStream:
+    """A read-only stream that returns the given chunks."""
 
     def __init__(self, pieces: list[bytes]) -> None:
         self._pieces = pieces

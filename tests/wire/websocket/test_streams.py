@@ -1,4 +1,4 @@
-"""Sockets that are closed or reset, as TLS sees them."""
+"""Tests `SocketIO` on closed and reset sockets."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import struct
 import pytest
 import trio
 
-from swarm.wire.websocket.streams import TcpStreams, carrier
+from swarm.wire.websocket.streams import TcpStreams, make_raw_io
 
 pytestmark = pytest.mark.integration
 
 RESET_ON_CLOSE = struct.pack("ii", 1, 0)
-"""For SO_LINGER: closing discards what was not sent, and tells the peer by a reset."""
+"""An SO_LINGER value that makes `close` discard unsent data and reset the connection."""
 
 
-async def test_a_reset_by_the_peer_is_an_error_and_no_end() -> None:
+async def test_connection_reset_is_an_error_rather_than_eof() -> None:
     streams = TcpStreams()
     [listener] = await streams.listen("127.0.0.1", 0)
     host, port = streams.local_address(listener).rsplit(":", 1)
@@ -27,17 +27,17 @@ async def test_a_reset_by_the_peer_is_an_error_and_no_end() -> None:
     far.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
     await far.aclose()
     with trio.fail_after(60), pytest.raises(trio.BrokenResourceError, match="reset by peer"):
-        await carrier(near).receive()
+        await make_raw_io(near).receive()
     with pytest.raises(trio.BrokenResourceError, match="socket connection broken"):
-        carrier(near).send_now(b"nobody reads this")
+        make_raw_io(near).send_now(b"nobody reads this")
     assert streams.remote_address(near) == ""
     await near.aclose()
     await listener.aclose()
 
 
-async def test_a_socket_that_this_side_has_closed_takes_and_gives_nothing() -> None:
+async def test_closed_socket_rejects_sends_and_receives() -> None:
     near, far = map(trio.SocketStream, trio.socket.socketpair())
-    closed = carrier(near)
+    closed = make_raw_io(near)
     await near.aclose()
     with pytest.raises(trio.ClosedResourceError):
         closed.send_now(b"late")

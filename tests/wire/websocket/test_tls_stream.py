@@ -1,4 +1,4 @@
-"""TLS on streams in memory and on sockets: what is sent arrives whole and in order, and every end is told as it was."""
+"""Tests `TlsStream` on memory streams and sockets: ordering, cancellation, errors and shutdown."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from trio.abc import HalfCloseableStream
 from trio.testing import memory_stream_pair
 
 from swarm.runtime.passes import PassQueue
-from swarm.wire.websocket.tls import client_context, peer_of_stream, server_context
+from swarm.wire.websocket.tls import identify_peer, make_client_context, make_server_context
 from swarm.wire.websocket.tls_stream import TlsStream
 from tests.wire.certs import TestCluster
 
 HERE = TestCluster()
 ELSEWHERE = TestCluster("cluster-b")
-KERNEL_TAKES_BYTES = 200_000
-"""Far less than what is sent to fill it; some machines have megabytes for every socket."""
+SEND_BUFFER_BYTES = 200_000
+"""Much smaller than the data that the tests send. The default is several megabytes on some machines."""
 
 
 @asynccontextmanager
-async def raw_pair(kind: str) -> AsyncIterator[tuple[HalfCloseableStream, HalfCloseableStream]]:
+async def open_raw_pair(kind: str) -> AsyncIterator[tuple[HalfCloseableStream, HalfCloseableStream]]:
     near: HalfCloseableStream
     far: HalfCloseableStream
     if kind == "memory":
@@ -33,7 +33,7 @@ async def raw_pair(kind: str) -> AsyncIterator[tuple[HalfCloseableStream, HalfCl
     else:
         sockets = trio.socket.socketpair()
         for each in sockets:
-            each.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, KERNEL_TAKES_BYTES)
+            each.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
         near, far = map(trio.SocketStream, sockets)
     try:
         yield near, far
@@ -43,10 +43,10 @@ async def raw_pair(kind: str) -> AsyncIterator[tuple[HalfCloseableStream, HalfCl
 
 
 @asynccontextmanager
-async def pair(kind: str = "socket") -> AsyncIterator[tuple[TlsStream, TlsStream]]:
-    async with raw_pair(kind) as (near_raw, far_raw):
-        near = TlsStream(near_raw, client_context(HERE.credentials("m1"), anonymous=False))
-        far = TlsStream(far_raw, server_context(HERE.credentials("m2")), server_side=True)
+async def open_tls_pair(kind: str = "socket") -> AsyncIterator[tuple[TlsStream, TlsStream]]:
+    async with open_raw_pair(kind) as (near_raw, far_raw):
+        near = TlsStream(near_raw, make_client_context(HERE.credentials("m1"), anonymous=False))
+        far = TlsStream(far_raw, make_server_context(HERE.credentials("m2")), server_side=True)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(near.do_handshake)
             nursery.start_soon(far.do_handshake)
@@ -54,7 +54,7 @@ async def pair(kind: str = "socket") -> AsyncIterator[tuple[TlsStream, TlsStream
 
 
 class CountedQueue(PassQueue):
-    """Counts those that it has let through."""
+    """Counts the tasks that have passed through the queue."""
 
     turns = 0
 
@@ -63,10 +63,10 @@ class CountedQueue(PassQueue):
         self.turns += 1
 
 
-async def test_a_failed_handshake_leaves_nothing_to_the_collector() -> None:
-    """50 KB stayed for hours after each port scan."""
-    async with raw_pair("memory") as (near, far):
-        stream = TlsStream(far, server_context(HERE.credentials("m1")), server_side=True)
+async def test_failed_handshake_leaves_no_reference_cycle() -> None:
+    """A reference cycle used to hold 50 KB for hours after each port scan."""
+    async with open_raw_pair("memory") as (near, far):
+        stream = TlsStream(far, make_server_context(HERE.credentials("m1")), server_side=True)
         left = weakref.ref(stream)
         await near.send_all(b"GET / HTTP/1.0\r\n\r\n")
         try:
@@ -76,21 +76,21 @@ async def test_a_failed_handshake_leaves_nothing_to_the_collector() -> None:
         assert left() is None
 
 
-async def test_a_handshake_that_has_begun_does_not_wait_for_those_that_have_not() -> None:
-    """With hundreds at once, all were half done for longer than newcomers wait, and had to give way to them."""
+async def test_started_handshake_does_not_queue_behind_new_ones() -> None:
+    """Otherwise hundreds of concurrent handshakes all stay half finished until they are evicted."""
     queue, turns_at_end = CountedQueue(), []
 
-    async def shake(far: TlsStream) -> None:
+    async def run_handshake(far: TlsStream) -> None:
         await far.do_handshake(queue)
         turns_at_end.append(queue.turns)
 
     async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
         for _ in range(20):
-            near_raw, far_raw = await stack.enter_async_context(raw_pair("memory"))
-            near = TlsStream(near_raw, client_context(HERE.credentials("m1"), anonymous=False))
-            far = TlsStream(far_raw, server_context(HERE.credentials("m2")), server_side=True)
+            near_raw, far_raw = await stack.enter_async_context(open_raw_pair("memory"))
+            near = TlsStream(near_raw, make_client_context(HERE.credentials("m1"), anonymous=False))
+            far = TlsStream(far_raw, make_server_context(HERE.credentials("m2")), server_side=True)
             nursery.start_soon(near.do_handshake)
-            nursery.start_soon(shake, far)
+            nursery.start_soon(run_handshake, far)
     assert turns_at_end[0] < 10, "the first is done before most have begun"
 
 
@@ -104,10 +104,10 @@ async def read(stream: TlsStream, size: int) -> bytes:
 
 
 @pytest.mark.parametrize("kind", ["memory", "socket"])
-async def test_what_is_sent_arrives_and_the_end_is_the_end(kind: str) -> None:
-    async with pair(kind) as (near, far):
-        assert peer_of_stream(near.session).node_id == "m2"
-        assert peer_of_stream(far.session).node_id == "m1"
+async def test_data_and_eof_are_delivered(kind: str) -> None:
+    async with open_tls_pair(kind) as (near, far):
+        assert identify_peer(near.session).node_id == "m2"
+        assert identify_peer(far.session).node_id == "m1"
         await near.send(b"small")
         assert await far.receive_some() == b"small"
         await far.send_all(b"back")
@@ -120,9 +120,9 @@ async def test_what_is_sent_arrives_and_the_end_is_the_end(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["memory", "socket"])
-async def test_more_than_the_kernel_takes_waits_and_keeps_its_order_among_several_senders(kind: str) -> None:
+async def test_blocked_senders_keep_their_order(kind: str) -> None:
     parts = [bytes([number]) * 700_000 for number in range(5)]
-    async with pair(kind) as (near, far), trio.open_nursery() as nursery:
+    async with open_tls_pair(kind) as (near, far), trio.open_nursery() as nursery:
 
         async def send_after(number: int) -> None:
             await trio.testing.wait_all_tasks_blocked(0.001 * number)
@@ -143,8 +143,8 @@ async def test_more_than_the_kernel_takes_waits_and_keeps_its_order_among_severa
         assert runs == sorted(runs)
 
 
-async def test_a_sender_cut_off_within_a_record_breaks_the_stream_one_that_only_stood_in_line_does_not() -> None:
-    async with pair() as (near, _), trio.open_nursery() as nursery:
+async def test_send_canceled_within_a_record_breaks_the_stream() -> None:
+    async with open_tls_pair() as (near, _), trio.open_nursery() as nursery:
         nursery.start_soon(near.send, bytes(5_000_000))
         await trio.testing.wait_all_tasks_blocked()
         with trio.move_on_after(0):
@@ -154,9 +154,9 @@ async def test_a_sender_cut_off_within_a_record_breaks_the_stream_one_that_only_
         await near.send(b"more")
 
 
-async def test_who_stood_in_line_behind_a_sender_that_was_cut_off_is_not_told_that_its_bytes_went_out() -> None:
+async def test_sender_queued_behind_a_canceled_send_gets_an_error() -> None:
     refused: list[str] = []
-    async with pair() as (near, far), trio.open_nursery() as nursery:
+    async with open_tls_pair() as (near, far), trio.open_nursery() as nursery:
 
         async def send_behind() -> None:
             with pytest.raises(trio.BrokenResourceError):
@@ -180,8 +180,8 @@ async def test_who_stood_in_line_behind_a_sender_that_was_cut_off_is_not_told_th
     assert refused == ["in line"]
 
 
-async def test_who_finishes_what_could_not_be_sent_is_told_so() -> None:
-    async with pair() as (near, far):
+async def test_finish_raises_after_a_failed_begin() -> None:
+    async with open_tls_pair() as (near, far):
         await trio.aclose_forcefully(far)
         with pytest.raises(trio.BrokenResourceError):
             for _ in range(3):  # the kernel takes what comes before the other side's reset
@@ -190,8 +190,8 @@ async def test_who_finishes_what_could_not_be_sent_is_told_so() -> None:
             await near.finish()
 
 
-async def test_what_an_impatient_sender_leaves_goes_out_with_the_next_one() -> None:
-    async with pair() as (near, far), trio.open_nursery() as nursery:
+async def test_data_left_by_a_canceled_send_goes_out_with_the_next_send() -> None:
+    async with open_tls_pair() as (near, far), trio.open_nursery() as nursery:
         big = bytes(2_000_000)
         with trio.CancelScope() as scope:
             scope.cancel()
@@ -201,13 +201,13 @@ async def test_what_an_impatient_sender_leaves_goes_out_with_the_next_one() -> N
         assert await read(far, len(big) + 7) == big + b"the end"
 
 
-async def test_a_foreign_client_is_told_by_an_alert() -> None:
-    async with raw_pair("socket") as (near_raw, far_raw):
+async def test_foreign_client_receives_an_alert() -> None:
+    async with open_raw_pair("socket") as (near_raw, far_raw):
         trusting = ELSEWHERE.credentials("x")
-        context = client_context(trusting, anonymous=False)
+        context = make_client_context(trusting, anonymous=False)
         context.load_verify_locations(cadata=HERE.root_pem.decode())
         near = TlsStream(near_raw, context)
-        far = TlsStream(far_raw, server_context(HERE.credentials("m2")), server_side=True)
+        far = TlsStream(far_raw, make_server_context(HERE.credentials("m2")), server_side=True)
 
         async def refuse() -> None:
             with pytest.raises(trio.BrokenResourceError) as caught:
@@ -225,14 +225,14 @@ async def test_a_foreign_client_is_told_by_an_alert() -> None:
             await near.receive_some()
 
 
-async def test_an_end_within_the_handshake_and_damage_after_it_are_errors() -> None:
-    async with raw_pair("memory") as (near_raw, far_raw):
-        near = TlsStream(near_raw, client_context(None, anonymous=True))
+async def test_eof_during_the_handshake_and_corrupt_records_are_errors() -> None:
+    async with open_raw_pair("memory") as (near_raw, far_raw):
+        near = TlsStream(near_raw, make_client_context(None, anonymous=True))
         await far_raw.send_eof()
         with pytest.raises(trio.BrokenResourceError) as caught:
             await near.do_handshake()
         assert isinstance(caught.value.__cause__, ssl.SSLError)
-    async with pair("memory") as (near, far):
+    async with open_tls_pair("memory") as (near, far):
         await near.raw.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
         with pytest.raises(trio.BrokenResourceError):
             await far.receive_some()
@@ -240,8 +240,8 @@ async def test_an_end_within_the_handshake_and_damage_after_it_are_errors() -> N
             await far.send(b"!")
 
 
-async def test_damage_behind_a_whole_record_is_told_at_the_next_look_though_nothing_more_arrives() -> None:
-    async with pair("socket") as (near, far):
+async def test_corrupt_record_after_an_intact_one_fails_the_next_receive() -> None:
+    async with open_tls_pair("socket") as (near, far):
         near.session.write(b"whole")
         record = near._outgoing.read()
         await near.raw.send_all(record + b"\x17\x03\x03\x00\x20" + bytes(32))
@@ -251,8 +251,8 @@ async def test_damage_behind_a_whole_record_is_told_at_the_next_look_though_noth
         assert isinstance(caught.value.__cause__, ssl.SSLError)
 
 
-async def test_the_goodbye_of_another_tls_library_is_the_end_behind_what_it_sent() -> None:
-    async with pair() as (near, far):
+async def test_close_notify_ends_the_stream_after_pending_data() -> None:
+    async with open_tls_pair() as (near, far):
         near.session.write(b"the last")
         with pytest.raises(ssl.SSLWantReadError):
             near.session.unwrap()
@@ -262,8 +262,8 @@ async def test_the_goodbye_of_another_tls_library_is_the_end_behind_what_it_sent
         assert await far.receive_some() == b""
 
 
-async def test_the_end_stays_the_end_when_this_side_has_said_goodbye_too() -> None:
-    async with pair() as (near, far):
+async def test_eof_is_repeated_after_both_sides_send_close_notify() -> None:
+    async with open_tls_pair() as (near, far):
         for side in (far, near):
             if side is near:
                 near.session.write(b"the last")
@@ -275,14 +275,14 @@ async def test_the_end_stays_the_end_when_this_side_has_said_goodbye_too() -> No
         assert await far.receive_some() == b""
 
 
-def test_without_a_certificate_a_node_can_only_dial_anonymously() -> None:
+def test_client_without_a_certificate_must_be_anonymous() -> None:
     for credentials in (None, HERE.root_only()):
-        with pytest.raises(ValueError, match="no certificate to prove itself with"):
-            client_context(credentials, anonymous=False)
+        with pytest.raises(ValueError, match="no certificate to authenticate with"):
+            make_client_context(credentials, anonymous=False)
 
 
-async def test_closing_wakes_the_one_who_receives() -> None:
-    async with pair() as (near, _), trio.open_nursery() as nursery:
+async def test_closing_wakes_the_receiver() -> None:
+    async with open_tls_pair() as (near, _), trio.open_nursery() as nursery:
 
         async def receive() -> None:
             with pytest.raises(trio.ClosedResourceError):
@@ -293,9 +293,9 @@ async def test_closing_wakes_the_one_who_receives() -> None:
         await near.aclose()
 
 
-async def test_what_was_begun_and_not_taken_is_finished_later_and_goes_first() -> None:
+async def test_finish_sends_the_remainder_in_order() -> None:
     big = bytes(2_000_000)
-    async with pair() as (near, far), trio.open_nursery() as nursery:
+    async with open_tls_pair() as (near, far), trio.open_nursery() as nursery:
         assert near.begin(b"at once")
         assert await read(far, 7) == b"at once"
         assert not near.begin(big)
@@ -304,8 +304,8 @@ async def test_what_was_begun_and_not_taken_is_finished_later_and_goes_first() -
         assert await read(far, len(big) + 6) == big + b"behind"
 
 
-def test_a_dialler_exchanges_keys_on_p256_whatever_openssl_prefers() -> None:
-    context = client_context(None, anonymous=True)
+def test_client_key_exchange_uses_p256() -> None:
+    context = make_client_context(None, anonymous=True)
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     with pytest.raises(ssl.SSLWantReadError):
         context.wrap_bio(incoming, outgoing).do_handshake()

@@ -25,7 +25,7 @@ from swarm.ports.entropy import Entropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.roots import RootView, RotateRoot, RotationView, WaitingFor
 from swarm.wire.signer import check_urls
-from swarm.wire.websocket.handshake_check import refusal
+from swarm.wire.websocket.handshake_check import find_handshake_error
 
 GRACE_S_MIN = 60.0
 """Seconds: a node whose daemon restarts must not lose its place in the cluster."""
@@ -90,7 +90,7 @@ def check_trial(mine: Credentials, trial: Credentials, cross: bytes, present: by
     moved = Credentials(trial.certificate_pem + cross, trial.key_pem, both)
     done = evolve(moved, root_pem=trial.root_pem)
     for one, other in ((mine, moved), (evolve(mine, root_pem=both), moved), (done, done)):
-        if why := refusal(one, other):
+        if why := find_handshake_error(one, other):
             raise unusable(f"nodes would refuse what it signs: {why}")
 
 
