@@ -10,6 +10,7 @@ from __future__ import annotations
 from attrs import frozen
 
 from swarm.ca.certificates import BACKDATE_S, Validity
+from swarm.runtime.backoff import growing_pause_s
 
 EARLIEST_SHARE = 0.5
 LATEST_SHARE = 0.8
@@ -60,5 +61,5 @@ def retry_s(failures: int, share: float, *, urgent: bool) -> float:
     """Seconds to wait after the n-th failure in a row. Doubles up to a limit; half of it is random, so that nodes
     spread out."""
     cap = RETRY_S_MAX_URGENT if urgent else RETRY_S_MAX
-    pause = min(cap, RETRY_S_FIRST * 2.0 ** min(failures - 1, 20))
+    pause = growing_pause_s(RETRY_S_FIRST, cap, failures)
     return pause * (0.5 + share / 2)

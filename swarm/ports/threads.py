@@ -15,6 +15,8 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
+from swarm.runtime.backoff import Backoff
+
 Ts = TypeVarTuple("Ts")
 T = TypeVar("T")
 REFUSED = "can't start new thread"
@@ -37,15 +39,14 @@ async def run_sync(
         is_begun = True
         return function(*args)
 
-    pause_s = PAUSE_S_MIN
+    backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
     while True:
         try:
             return await trio.to_thread.run_sync(call, abandon_on_cancel=abandon_on_cancel, limiter=limiter)
         except RuntimeError as error:
             if is_begun or str(error) != REFUSED:
                 raise
-        await trio.sleep(pause_s)
-        pause_s = min(PAUSE_S_MAX, 2 * pause_s)
+        await trio.sleep(backoff.next_delay_s())
 
 
 def start(thread: threading.Thread) -> None:

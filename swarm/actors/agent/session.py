@@ -17,6 +17,7 @@ from swarm.model.ids import NodeId
 from swarm.model.specs import NodeDescription
 from swarm.ports.entropy import Entropy
 from swarm.runtime import ErrorCode, Inlet, Message, Ref, SwarmError
+from swarm.runtime.backoff import Backoff
 from swarm.wire.messages.dispatcher import (
     COPY_DETAIL,
     MANAGER_DETAIL,
@@ -116,12 +117,12 @@ class SessionLoop:
         self._why = ""
         self._error: SwarmError | None = None
         self._registered = False
-        self._backoff_s = 0.0
+        self._backoff = Backoff(0.0, BACKOFF_S_MAX, increment_s=BACKOFF_S_MIN)
         self._pause = trio.CancelScope()
 
     def hurry(self) -> None:
         """Try again now: the reason for earlier failures is gone."""
-        self._backoff_s = 0.0
+        self._backoff.reset()
         self._pause.cancel()
 
     def end(self, number: int, why: str) -> None:
@@ -134,13 +135,14 @@ class SessionLoop:
         while True:
             self._pause = trio.CancelScope()
             with self._pause:
-                await trio.sleep(self._entropy.uniform(0.0, self._backoff_s))
+                await trio.sleep(self._entropy.uniform(0.0, self._backoff.delay_s))
             self._number += 1
             self._scope, self._why, self._error, self._registered = trio.CancelScope(), "", None, False
             with self._scope:
                 await self._session(self._number)
-            longer_s = min(BACKOFF_S_MIN + 2 * self._backoff_s, BACKOFF_S_MAX)
-            self._backoff_s = BACKOFF_S_MIN if self._registered else longer_s
+            if self._registered:
+                self._backoff.reset()
+            self._backoff.increase()  # also after a good session, so that agents do not all reconnect at once
             down = _ended(self._number, self._why, self._error)
             await self._agent.tell(down)
             if down.is_copy:

@@ -18,6 +18,7 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError
 from swarm.raft.codec import encode
 from swarm.raft.messages import RaftMembership, RaftMessage, SnapshotChunk
+from swarm.runtime.backoff import Backoff
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Ref
@@ -178,7 +179,7 @@ class RaftPeers:
     async def _keep(self, peer: _Peer) -> None:
         """The job of one link: dial, wait for its end, dial again. Alternates between the address in the membership and
         the claimed one."""
-        wait, turn = REDIAL_S, False
+        backoff, turn = Backoff(REDIAL_S, REDIAL_S_MAX), False
         while True:
             member, turn = peer.member, not turn
             address = peer.claimed if peer.claimed and not turn else member.address
@@ -189,12 +190,12 @@ class RaftPeers:
             else:
                 reason = _wrong_node(member, address, link) or _prepared(link)
                 if not reason:
-                    wait = REDIAL_S
+                    backoff.reset()
                     await self._host.ref.tell(LinkUp(member.raft_id, link.ref("raft")))
                     reason = await link.closed()
             await self._host.ref.tell(LinkLost(member.raft_id, reason))
-            await trio.sleep(self._entropy.uniform(wait / 2, wait))
-            wait = min(2 * wait, REDIAL_S_MAX)
+            delay_s = backoff.next_delay_s()
+            await trio.sleep(self._entropy.uniform(delay_s / 2, delay_s))
 
     def link_up(self, message: LinkUp) -> None:
         peer = self._peers.get(message.raft_id)

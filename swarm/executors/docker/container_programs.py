@@ -21,6 +21,7 @@ from swarm.executors.programs import Lending, Output, Program
 from swarm.ports.clock import monotonic_seconds
 from swarm.ports.system import processes
 from swarm.ports.system.sessions import end_session
+from swarm.runtime.backoff import Backoff
 from swarm.runtime.scope import to_the_end
 
 FRAME_BYTES = 8
@@ -132,10 +133,9 @@ class ContainerProgram:
             await self._is_read.wait()
         else:
             await (self._copy_raw(output) if self._has_terminal else self._copy_parts(output))
-        pause_s = POLL_S_MIN
+        backoff = Backoff(POLL_S_MIN, POLL_S_MAX)
         while (found := await self._programs.engine.ask("GET", f"/exec/{self._id}/json"))["Running"]:
-            await trio.sleep(pause_s)
-            pause_s = min(POLL_S_MAX, 2 * pause_s)
+            await trio.sleep(backoff.next_delay_s())
         self._code = int(found["ExitCode"] or 0)
         return self._code
 

@@ -21,6 +21,7 @@ from swarm.executors.docker.connection.streams import LongAnswer
 from swarm.executors.docker.listings import containers_with, list_containers
 from swarm.model.ids import NodeId, TaskId
 from swarm.ports import threads
+from swarm.runtime.backoff import Backoff
 
 RECONNECT_S_MIN = 0.2
 RECONNECT_S_MAX = 10.0
@@ -80,15 +81,17 @@ class EventStream:
 
     async def run(self) -> None:
         """Follow events until cancelled, across restarts of the engine."""
-        pause_s = RECONNECT_S_MIN
+        backoff = Backoff(RECONNECT_S_MIN, RECONNECT_S_MAX)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reconcile_now_and_then)
             while True:
                 began = trio.current_time()
                 await self._follow_once()
-                lasted_s = trio.current_time() - began
-                pause_s = RECONNECT_S_MIN if lasted_s > RECONNECT_S_MAX else min(RECONNECT_S_MAX, pause_s * 2)
-                await trio.sleep(pause_s)
+                if trio.current_time() - began > RECONNECT_S_MAX:
+                    backoff.reset()
+                else:
+                    backoff.increase()
+                await trio.sleep(backoff.delay_s)
 
     async def reconcile(self) -> None:
         """Wake the waiters of containers whose end or health may not have been reported."""

@@ -39,6 +39,7 @@ from swarm.ports import probes
 from swarm.ports.probes import Probe, ProbeResult
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, processes
+from swarm.runtime.backoff import Backoff
 
 START_TIMEOUT_S = 30.0
 """Seconds from the shell's start to the command's exec. That takes a few milliseconds, or seconds on an overloaded
@@ -229,7 +230,7 @@ class ProcessController:
 
     async def _executed(self) -> TaskRecord:
         """The record once the command runs, could not be executed, or lost its shell before that."""
-        pause_s = POLL_S_MIN
+        backoff = Backoff(POLL_S_MIN, POLL_S_MAX, factor=1.5)
         with trio.move_on_after(START_TIMEOUT_S):
             while True:
                 record = self._remains.record()
@@ -240,8 +241,7 @@ class ProcessController:
                 if record.child is not None and not is_not_yet_the_command(processes.command_line(record.child.pid)):
                     await trio.lowlevel.checkpoint()
                     return self._remains.record()
-                await trio.sleep(pause_s)
-                pause_s = min(POLL_S_MAX, pause_s * 1.5)
+                await trio.sleep(backoff.next_delay_s())
         raise TemporaryError(f"the command was not executed within {START_TIMEOUT_S:g} s: is the machine overloaded?")
 
     def _cannot_execute(self, why: str) -> str:

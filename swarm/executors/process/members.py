@@ -19,6 +19,7 @@ from swarm.model.ids import TaskId
 from swarm.ports import threads
 from swarm.ports.system import cgroups, processes
 from swarm.ports.system.processes import ProcessId
+from swarm.runtime.backoff import Backoff
 
 KILL_ROUNDS_MAX = 50
 """Searches for survivors. Each round kills all that it finds, so after a few rounds only processes that cannot die are
@@ -55,15 +56,14 @@ class Members:
         Raises `TemporaryError` when a process does not die, as in an uninterruptible wait for a disk, or may not be
         killed.
         """
-        pause_s, first = 0.001, 0
+        backoff, first = Backoff(0.001, KILL_ROUND_PAUSE_S_MAX), 0
         for _ in range(KILL_ROUNDS_MAX):
             found = await self.find()
             if not found:
                 return first
             self._kill_these(found)
             first = first or len(found)
-            await trio.sleep(pause_s)
-            pause_s = min(KILL_ROUND_PAUSE_S_MAX, pause_s * 2)
+            await trio.sleep(backoff.next_delay_s())
         raise TemporaryError(f"{len(found)} processes of the task do not end although they were killed: {_pids(found)}")
 
     def _session(self) -> int | None:

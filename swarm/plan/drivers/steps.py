@@ -23,6 +23,7 @@ from swarm.model.states import ClaimStep, NodeState, Role, VolumeScope, VolumeSt
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.runtime.backoff import growing_pause_s
 
 CALL_S = 60.0
 """Seconds that a driver has for a call."""
@@ -251,7 +252,7 @@ def _claim_answered(claim: Claim, call: DriverCall, answer: Answer, now: Instant
 
 def _trouble(before: DriverTrouble | None, call: DriverCall, answer: Answer, now: Instant) -> DriverTrouble:
     tries = 1 if before is None else before.tries + 1
-    pause_s = HOPELESS_S if answer.code in HOPELESS else min(AGAIN_S * 2 ** min(tries - 1, 10), AGAIN_S_MAX)
+    pause_s = HOPELESS_S if answer.code in HOPELESS else growing_pause_s(AGAIN_S, AGAIN_S_MAX, tries)
     return DriverTrouble(answer.code, answer.text, tries, Instant(now + pause_s), call.node_id)
 
 

@@ -32,6 +32,7 @@ from swarm.plan.volumes.groups import group_of, services_using
 from swarm.plan.volumes.readiness import find_problem, is_unused
 from swarm.plan.volumes.targets import MoveTargets, can_keep
 from swarm.plan.volumes.users import unfinished_tasks
+from swarm.runtime.backoff import growing_pause_s
 
 FINAL_PASS_S_MIN = 90.0
 FINAL_PASS_S_MAX = 900.0
@@ -308,4 +309,4 @@ def _compute_retry_time(volume: Volume) -> Instant:
     failure = volume.move_failure
     if failure is None or not failure.count:
         return NEVER
-    return Instant(failure.at + min(RETRY_S * 2 ** min(failure.count - 1, 16), RETRY_S_MAX))
+    return Instant(failure.at + growing_pause_s(RETRY_S, RETRY_S_MAX, failure.count))

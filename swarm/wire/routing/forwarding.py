@@ -10,6 +10,7 @@ import trio
 from attrs import evolve
 
 from swarm.ca.identity import PeerRole
+from swarm.runtime.backoff import Backoff
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, find_refusal
 from swarm.wire.calls import Incoming
 from swarm.wire.mux.frames import OFFER, STREAM, caller_of
@@ -87,7 +88,7 @@ class LeaderForwarding:
         lost leader did not answer. A write that may have taken effect is never repeated.
         """
         with _Guard(arrival):
-            give_up_at, pause = trio.current_time() + NO_LEADER_S, RETRY_S
+            give_up_at, backoff = trio.current_time() + NO_LEADER_S, Backoff(RETRY_S, RETRY_S_MAX)
             while True:
                 news = self._news
                 try:
@@ -99,13 +100,13 @@ class LeaderForwarding:
                         raise
                     log.debug("%s waits for a leader: %s", arrival.declared.tag, error.text)
                     if isinstance(error, NoLeader):
-                        pause = give_up_at - trio.current_time()
+                        backoff.delay_s = give_up_at - trio.current_time()
                 else:
                     if await self._is_answered(link, arrival, give_up_at):
                         return None
-                with trio.move_on_after(pause) as silence:
+                with trio.move_on_after(backoff.next_delay_s()):
                     await news.wait()
-                pause = min(2 * pause, RETRY_S_MAX) if silence.cancelled_caught else RETRY_S
+                    backoff.reset()
 
     async def _is_answered(self, link: Link, arrival: Arrival, give_up_at: float) -> bool:
         """Forward over this link. False when that manager did not lead and nothing was done."""

@@ -34,6 +34,7 @@ from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.progress import SLICE, tasks_in_slices
 from swarm.runtime.actor import Actor, on
+from swarm.runtime.backoff import Backoff
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Ref, Sink
 from swarm.runtime.turn import StreamTurn
@@ -243,9 +244,9 @@ class _NodeReader:
         return LogOptions(request.follow, request.tail, request.since, streams, request.joined, request.text)
 
     async def _resume(self, id: TaskId) -> None:
-        pause_s, is_interrupted = RESUME_S, True
+        backoff, is_interrupted = Backoff(RESUME_S, RESUME_S_MAX), True
         while is_interrupted:
-            with trio.move_on_after(pause_s):
+            with trio.move_on_after(backoff.next_delay_s()):
                 await self.over.wait()
                 return
             options = self._options()
@@ -254,8 +255,8 @@ class _NodeReader:
                 options = evolve(options, since=max(at for at, _ in sent), tail=None)
             began = trio.current_time()
             is_interrupted = bool(await self._read({id: self.names[id]}, options))
-            lasted = trio.current_time() - began >= RESUME_S_MAX
-            pause_s = RESUME_S if lasted else min(2 * pause_s, RESUME_S_MAX)
+            if trio.current_time() - began >= RESUME_S_MAX:
+                backoff.reset()
 
     def _sent_of(self, ids: Iterable[TaskId]) -> _Sent:
         outputs = ((id, stream) for id in ids for stream in Stream)
