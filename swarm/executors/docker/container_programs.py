@@ -134,7 +134,8 @@ class ContainerProgram:
         else:
             await (self._copy_raw(output) if self._has_terminal else self._copy_parts(output))
         backoff = Backoff(POLL_S_MIN, POLL_S_MAX)
-        while (found := await self._programs.engine.ask("GET", f"/exec/{self._id}/json"))["Running"]:
+        # The Engine API has no call that waits for the end of an exec process, so poll.
+        while (found := await self._programs.engine.ask("GET", f"/exec/{self._id}/json"))["Running"]:  # noqa: ASYNC110
             await trio.sleep(backoff.next_delay_s())
         self._code = int(found["ExitCode"] or 0)
         return self._code
