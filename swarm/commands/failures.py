@@ -1,6 +1,6 @@
 """Turns an expected error that no command has handled into an error line and an exit code.
 
-Every command runs below `ReportingGroup` in `cli.py`, in its own process or in a fork of the daemon, and that calls this module.
+Every command runs below `ReportingGroup` in `cli.py`, which calls this module.
 Exception groups are looked into, since every nursery wraps what passes through it. Only a bug keeps its traceback.
 """
 

@@ -11,7 +11,7 @@ import os
 import shlex
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -47,8 +47,6 @@ SWITCH_INTERVAL_S = 0.0005
 under load takes twice as long (measured: p50 32 ms against 17 ms)."""
 
 Notify = Callable[[dict[str, str]], None]
-ServeCopies = Callable[[str], Awaitable[None]]
-"""Serves typed commands beside the local socket, whose path it gets; see `forks.py`."""
 
 
 async def collect_young() -> None:
@@ -63,7 +61,7 @@ async def collect_young() -> None:
         await trio.sleep(COLLECT_S if trio.current_time() - began >= COLLECT_LONG_S else COLLECT_IDLE_S)
 
 
-def run_daemon(config: NodeConfig, log_level: str, notify: Notify, serve_copies: ServeCopies) -> None:
+def run_daemon(config: NodeConfig, log_level: str, notify: Notify) -> None:
     """Run a node in this process until it is stopped. `notify` receives what the node waits for, and when it is
     ready."""
     _set_up_logging(log_level)
@@ -98,7 +96,7 @@ def run_daemon(config: NodeConfig, log_level: str, notify: Notify, serve_copies:
     )
     try:
         with _one_error():
-            end = trio.run(_until_signal, config, ports, callbacks, serve_copies, strict_exception_groups=True)
+            end = trio.run(_until_signal, config, ports, callbacks, strict_exception_groups=True)
     except DialError as error:
         raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
     except ActorFailed as failed:
@@ -117,16 +115,13 @@ def _socket_hint(state_dir: Path) -> str:
     return "" if is_found else f" --socket {shlex.quote(str(state_dir / SOCKET_NAME))}"
 
 
-async def _until_signal(
-    config: NodeConfig, ports: SystemPorts, callbacks: StartCallbacks, serve_copies: ServeCopies
-) -> End:
+async def _until_signal(config: NodeConfig, ports: SystemPorts, callbacks: StartCallbacks) -> End:
     trio.socket.set_custom_hostname_resolver(PatientResolver())
     stop = trio.Event()
     end: End | None = None
     async with trio.open_nursery() as nursery:
         await nursery.start(_wait_for_signal, stop)
         nursery.start_soon(collect_young)
-        nursery.start_soon(_beside_socket, ports, serve_copies)
         if config.standby:
             from swarm.actors.node.standby import run_standby as run
         else:
@@ -135,11 +130,6 @@ async def _until_signal(
         nursery.cancel_scope.cancel()
     assert end is not None, "the nursery ends with an error or after the node"
     return end
-
-
-async def _beside_socket(ports: SystemPorts, serve_copies: ServeCopies) -> None:
-    await ports.has_socket.wait()
-    await serve_copies(ports.socket_path)
 
 
 async def _wait_for_signal(stop: trio.Event, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -69,8 +69,6 @@ class SystemPorts:
         self._env = dict(os.environ) if env is None else env
         self._state_root: Path | None = None
         self._checkups = trio.CapacityLimiter(1)
-        self.socket_path = ""
-        self.has_socket = trio.Event()
         self.clock: Clock = SystemClock()
         self.entropy: Entropy = SystemEntropy()
 
@@ -86,8 +84,6 @@ class SystemPorts:
 
     def open_local(self, path: str) -> AbstractAsyncContextManager[LocalListener]:
         """The unix socket."""
-        self.socket_path = path
-        self.has_socket.set()
         return open_socket(path)
 
     @asynccontextmanager

@@ -15,16 +15,12 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-import click
-
 from swarm.commands import output
 from swarm.commands.cluster.locks import KEEP_THE_KEY
 from swarm.commands.context import ExitCode, exit_of, read_secret, stop, usage
-from swarm.commands.fork_client import copies_path, identity
 from swarm.commands.local.hiding import is_in_process_list
 from swarm.commands.local.options import StartOptions, absolute, check, check_address, config_of
 from swarm.commands.outside_root import with_absolute_cacert
-from swarm.commands.streams import deliver_all
 from swarm.ports.storage.paths import LOG_NAME
 from swarm.runtime.errors import SwarmError
 
@@ -81,20 +77,11 @@ def _run(options: StartOptions, address: str | None, token: str | None) -> None:
     """Run the daemon in this process until it is stopped."""
     from swarm.actors.context import JoinTarget
     from swarm.actors.node.daemon import run_daemon
-    from swarm.actors.node.forks import serve_copies
 
     notify = _notifier()
     config = config_of(options, None if address is None or token is None else JoinTarget(address, token))
-    swarm = click.get_current_context().find_root().command
     try:
-        run_daemon(
-            config,
-            options.log_level,
-            notify,
-            lambda path: serve_copies(
-                copies_path(path), identity(), lambda: deliver_all(lambda: swarm(prog_name="swarm"))
-            ),
-        )
+        run_daemon(config, options.log_level, notify)
     except SwarmError as error:
         hint = error.details.get("hint", "")
         notify({"error": error.text, "hint": hint, "exit": str(int(_exit_of(error)))})

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarm.ports.storage.files import LOCK_NAME, TEMPORARY_SUFFIX, StateDirError
-from swarm.ports.storage.home import COPIES_NAME
 from swarm.ports.storage.paths import (
     DOCKER_SOCKET_NAME,
     LEAVING_FILE,
@@ -32,7 +31,7 @@ _OURS = frozenset(
         LEFT_RAFT_FILE,
         LEAVING_FILE,
         SOCKET_NAME,
-        COPIES_NAME,
+        "run.sock",  # unused, but an earlier version may have left it behind
         DOCKER_SOCKET_NAME,
         LOG_NAME,
         LOCK_NAME,

@@ -6,8 +6,6 @@ import os
 
 ROOT_STATE = "/var/lib/swarm"
 SOCKET_NAME = "swarm.sock"
-COPIES_NAME = "run.sock"
-"""Beside it, and no longer. Typed commands get a copy of the daemon here (`actors/node/forks.py`)."""
 SCHEME = "context:"
 """In place of a socket's path, `context:NAME` means a cluster elsewhere, to which somebody has logged in here."""
 HERE = "local"

@@ -13,7 +13,6 @@
     left-raft       empty: the member ID in `node.json` no longer counts; a full disk had no room to remove it
     agent/  tasks/  the agent's record of tasks; the executors' files
     swarm.sock      the local socket;  swarm.log  the log of a node that runs in the background
-    run.sock        where typed commands get a copy of the daemon
 
 After a crash at any moment, every file is either complete or absent. A directory that the node is leaving has a mark
 (`leaving`) until everything is gone. This module never decides what to do with a damaged directory; its errors say
