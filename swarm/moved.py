@@ -9,13 +9,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
-from importlib.util import spec_from_loader
 from types import ModuleType
 
 
-class _Moved(MetaPathFinder, Loader):
+class _Moved:
+    """A meta path finder and its loader. It does not inherit from `importlib.abc`, whose import costs every command 5 ms."""
+
     def __init__(self) -> None:
         self.places: dict[str, str] = {}
         self._specs: dict[str, ModuleSpec | None] = {}
@@ -24,7 +24,7 @@ class _Moved(MetaPathFinder, Loader):
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Called for names that no file has."""
-        return spec_from_loader(fullname, self) if fullname in self.places else None
+        return ModuleSpec(fullname, self) if fullname in self.places else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """The module in its new place."""

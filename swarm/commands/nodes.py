@@ -14,7 +14,6 @@ from swarm.commands import listing, output, parse
 from swarm.commands.context import Context, checking_usage, stop, typed_choice, usage
 from swarm.commands.listing import Listing
 from swarm.commands.services.tasks import print_tasks
-from swarm.commands.volumes import with_copies
 from swarm.model.constraints import label_problem
 from swarm.model.objects import Node
 from swarm.model.powers import refusals
@@ -234,6 +233,8 @@ def change(context: Context, name: str, changed: Callable[[NodeSpec], NodeSpec])
 
 def remove(context: Context, names: Sequence[str], force: bool, now: float) -> None:
     """Remove nodes; their certificates are refused from then on. None is removed when a name is unknown."""
+    from swarm.commands.volumes import with_copies  # `node ls` starts faster without it
+
     done: list[Node] = []
     ids = _ids_of(context, names)
     try:
@@ -254,6 +255,8 @@ def rotate_keys(context: Context, names: Sequence[str]) -> None:
 
 def fence(context: Context, name: str, is_sure: bool, now: float) -> None:
     """Ask whether the machine is off, and tell the cluster."""
+    from swarm.commands.volumes import with_copies
+
     node = context.ask(GetNode(name)).node
     host = _name(node)
     if not is_sure and node.status.state is NodeState.DOWN:

@@ -10,14 +10,12 @@ from typing import Any
 
 import typer
 
-from swarm.actors.control.tables import SERVICES_HEADER, mode_name, replicas_text, runs_text, service_row
+from swarm.actors.control.tables import mode_name, replicas_text, runs_text
 from swarm.commands import listing, output
 from swarm.commands.compose.source.env_files import raw_variables
 from swarm.commands.context import Context, checking_usage, read_secret, stop, typed_name, usage
-from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.reading import PAYLOAD_BYTES_MAX, read_at_most, why_unreadable
-from swarm.commands.services.digests import resolved, with_credentials
 from swarm.commands.services.fields import spec_fields
 from swarm.commands.services.scaling import step_text
 from swarm.commands.services.schedule import schedule_text
@@ -34,7 +32,6 @@ from swarm.wire.messages.control import (
     GetService,
     ListNodes,
     ListRevisions,
-    ListServices,
     ListTasks,
     RemoveService,
     RollbackService,
@@ -52,6 +49,8 @@ PER_NODE = 1_000
 # --- writing -------------------------------------------------------------------------------------------------------
 def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: Wait) -> None:
     """Create a service and wait for it."""
+    from swarm.commands.services.digests import resolved, with_credentials  # only `create` and `update` pay for it
+
     with checking_usage():
         spec = new_spec(with_contents(flags), command)
     if not plan:
@@ -71,6 +70,8 @@ def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan
 
 def update(context: Context, who: str, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: Wait) -> None:
     """Apply the given changes to the newest version of a service."""
+    from swarm.commands.services.digests import resolved, with_credentials
+
     if not flags and not command:
         usage(
             "nothing to change: swarm svc update --help lists what can be set; --force replaces all tasks as they are"
@@ -234,24 +235,6 @@ def _payload(text: str) -> bytes:
 
 
 # --- reading -------------------------------------------------------------------------------------------------------
-def list_services(context: Context, stale: bool) -> None:
-    views = context.ask(ListServices(stale=stale))
-    listing.show(context, views, SERVICES)
-
-
-SERVICES = Listing[ServiceView](
-    SERVICES_HEADER,
-    lambda views: map(service_row, views),
-    lambda view: view.service.id,
-    {
-        "id": lambda view: [view.service.id],
-        "name": lambda view: [view.service.spec.name],
-        "mode": lambda view: [mode_name(view.service.spec.mode)],
-        "label": lambda view: listing.labels(view.service.spec.labels),
-    },
-)
-
-
 def tasks(context: Context, names: Sequence[str], all: bool, now: float) -> None:
     """List the tasks of services, newest first in each slot."""
     asked = [ListTasks(service=typed_name("NAME", name), all=all) for name in names]

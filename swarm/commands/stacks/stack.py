@@ -23,7 +23,8 @@ from swarm.commands.listing import Listing
 from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.secrets import warn_of_new_line
 from swarm.commands.services.digests import container_of, resolved, with_credentials, with_image
-from swarm.commands.services.services import SERVICES, change
+from swarm.commands.services.service_list import SERVICES
+from swarm.commands.services.services import change
 from swarm.commands.services.tasks import print_tasks
 from swarm.commands.stacks.plan import (
     ChangeService,

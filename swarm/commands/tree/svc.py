@@ -143,9 +143,9 @@ def svc_rm(context: Context, wait: Wait, names: Names) -> None:
 @with_list_context
 def svc_ls(context: Context, stale: bool) -> None:
     """List services."""
-    from swarm.commands.services import services
+    from swarm.commands.services import service_list
 
-    services.list_services(context, stale)
+    service_list.list_services(context, stale)
 
 
 @app.command("ps")

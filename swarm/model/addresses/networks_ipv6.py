@@ -9,7 +9,6 @@ number as in the IPv4 subnet.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from hashlib import sha256
 from ipaddress import IPv6Network
 
 from attrs import frozen
@@ -92,6 +91,8 @@ def free_subnet(cluster_id: ClusterId, number: int, taken: Iterable[str]) -> str
     All networks of a cluster share a prefix with a random global ID (RFC 4193, section 3.2). It follows from the
     cluster's ID, so that two clusters hardly ever have the same addresses.
     """
+    from hashlib import sha256  # loads OpenSSL, which most commands do not need
+
     global_id = sha256(cluster_id.encode()).digest()[:GLOBAL_ID_BYTES]
     site = int.from_bytes(b"\xfd" + global_id + bytes(10))
     others = [IPv6Network(text) for text in taken]

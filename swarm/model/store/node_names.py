@@ -8,10 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
 
 from swarm.model.ids import NodeId, is_id
 from swarm.model.objects import Node, Task
-from swarm.model.store.view import StoreView
+
+if TYPE_CHECKING:
+    from swarm.model.store.view import StoreView
 
 ID_SHOWN = 8
 SEPARATOR = "/"

@@ -1,0 +1,29 @@
+"""`swarm svc ls`.
+
+This is the most frequently run command, so it has a module of its own and does not load the code that builds and changes specs.
+"""
+
+from __future__ import annotations
+
+from swarm.actors.control.tables import SERVICES_HEADER, mode_name, service_row
+from swarm.commands import listing
+from swarm.commands.context import Context
+from swarm.commands.listing import Listing
+from swarm.wire.messages.control import ListServices, ServiceView
+
+SERVICES = Listing[ServiceView](
+    SERVICES_HEADER,
+    lambda views: map(service_row, views),
+    lambda view: view.service.id,
+    {
+        "id": lambda view: [view.service.id],
+        "name": lambda view: [view.service.spec.name],
+        "mode": lambda view: [mode_name(view.service.spec.mode)],
+        "label": lambda view: listing.labels(view.service.spec.labels),
+    },
+)
+
+
+def list_services(context: Context, stale: bool) -> None:
+    """Print all services. With `stale`, a manager answers from its own state without asking the leader."""
+    listing.show(context, context.ask(ListServices(stale=stale)), SERVICES)
