@@ -89,6 +89,8 @@ class LocalTransport:
 
 def find_login(connection: trio.socket.SocketType) -> str:
     """Return the login of the process at the other end of a Unix socket; empty for root, or if it is unknown."""
+    if not hasattr(socket, "SO_PEERCRED"):  # the client's relay also runs on systems other than Linux
+        return ""
     try:
         credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
     except OSError:

@@ -12,12 +12,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 from attrs import define, field, frozen
 
-from swarm.actors.context import NodeNet
 from swarm.actors.identity.authority import STORED_ROLES, token_in
 from swarm.ca.certificates import (
     KEY_RANDOM_BYTES,
@@ -52,6 +51,9 @@ from swarm.wire.messages.ca import GetRootCertificate, IssuedCertificate, JoinWi
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import Links
 from swarm.wire.signer import sign
+
+if TYPE_CHECKING:  # `swarm login` uses this module, and must not load a node's kernel interfaces
+    from swarm.actors.context import NodeNet
 
 DIAL_TIMEOUT_S = 10.0
 CALL_TIMEOUT_S = 15.0

@@ -17,7 +17,9 @@ PATH_BYTES_MAX = 4095
 OPEN_LEVELS_MAX = 128
 """The number of outer levels that always stay open. Renames during a traversal cannot disturb it within these levels."""
 _SHOWN_PATH_LENGTH_MAX = 240
-_DIRECTORY_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
+_PATH_ONLY: int = getattr(os, "O_PATH", os.O_RDONLY)
+"""Only Linux has `O_PATH`, and `swarm cp` also runs elsewhere. There, entering a directory requires read permission."""
+_DIRECTORY_FLAGS = _PATH_ONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 class DirectoryStack:
@@ -25,7 +27,7 @@ class DirectoryStack:
 
     def __init__(self, root: str | os.PathLike[str]) -> None:
         self._root = os.fspath(root)
-        self._levels: list[int | os.stat_result] = [os.open(root, os.O_PATH | os.O_DIRECTORY)]
+        self._levels: list[int | os.stat_result] = [os.open(root, _PATH_ONLY | os.O_DIRECTORY)]
         """For each level, its descriptor, or its identity if the descriptor is closed. The last level is always open."""
         self.names: list[str] = []
         """The components of the current position, relative to the root."""
