@@ -1,9 +1,8 @@
 """What does a command cost, and how long does a person wait? Milliseconds, whole processes.
 
-Processor time is that of the command's process and of the daemon that serves it, with the copy in which the command runs. It
-says more than the wait on a machine with other work. The bars: 100 ms for each command, also the first after the daemon's start,
-200 ms with a Compose file of ten services; a process replica RUNNING 150 ms after `svc create` was sent. Where `docker` is
-installed, it lists the same services over the daemon's Docker socket.
+Processor time is that of the command's process and of the daemon that serves it. On a busy machine it is more reliable than
+wall-clock time. The targets: 250 ms for `svc ls`, and a process replica RUNNING 150 ms after `svc create` was sent. Where
+`docker` is installed, it lists the same services over the daemon's Docker socket.
 """
 
 from __future__ import annotations

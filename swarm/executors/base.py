@@ -31,6 +31,8 @@ if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
         """What `abilities` defines was released as part of this module."""
+        if name.startswith("__"):  # every `from ... import` probes `__path__`, which must not load `abilities`
+            raise AttributeError(name)
         from swarm.executors import abilities
 
         return getattr(abilities, name)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from hashlib import sha256
 
 from attrs import evolve
 
@@ -75,6 +74,8 @@ def login_problem(mount: Mount, files: Iterable[FileUse]) -> str:
 
 def named_shares(container: ContainerSpec, files: Iterable[FileUse]) -> ContainerSpec:
     """The container with a name for each share that has none, the same on every node."""
+    from hashlib import sha256  # loads OpenSSL, which most commands do not need
+
     uses = tuple(files)
 
     def named(mount: Mount) -> Mount:
