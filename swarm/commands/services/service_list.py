@@ -26,4 +26,5 @@ SERVICES = Listing[ServiceView](
 
 def list_services(context: Context, stale: bool) -> None:
     """Print all services. With `stale`, a manager answers from its own state without asking the leader."""
-    listing.show(context, context.ask(ListServices(stale=stale)), SERVICES)
+    views = context.ask(ListServices(stale=stale))
+    listing.show(context, views, SERVICES)
