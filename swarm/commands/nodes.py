@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 import typer
 from attrs import evolve
 
-from swarm.actors.control.tables import NODES_HEADER, manager_text, node_notes, node_row
 from swarm.commands import listing, output, parse
 from swarm.commands.context import Context, checking_usage, stop, typed_choice, usage
 from swarm.commands.listing import Listing
 from swarm.commands.services.tasks import print_tasks
+from swarm.commands.tables import NODES_HEADER, manager_text, node_notes, node_row
 from swarm.model.constraints import label_problem
 from swarm.model.objects import Node
 from swarm.model.powers import refusals

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from attrs import evolve, field, frozen
 
-from swarm.actors.control.tables import NODES_HEADER, manager_text, node_notes, node_row, status_text
 from swarm.commands import nodes
 from swarm.commands.context import Context
 from swarm.commands.nodes import list_nodes
 from swarm.commands.progress import Wait
+from swarm.commands.tables import NODES_HEADER, manager_text, node_notes, node_row, status_text
 from swarm.model.addresses.mesh import MESH_PLUGIN, SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import NodeId, NodeNumber, RaftId

@@ -13,7 +13,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.actors.control.api import accepted
-from swarm.actors.control.network_requests import new_network
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import read_stack
 from swarm.commands.services.spec import changed_spec, new_spec
@@ -27,9 +26,10 @@ from swarm.model.objects import ClusterFile, Service
 from swarm.model.rules.spec_changes import changed_fields
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import FileKind
+from swarm.plan.requests.networks import new_network
 from swarm.wire.messages.networks import CreateNetwork
-from tests.actors.control.world import NOW, World
 from tests.examples import examples
+from tests.plan.requests.world import NOW, World
 
 LABELS: Final = {STACK_LABEL: "s"}
 TOP: Final = """

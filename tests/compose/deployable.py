@@ -24,7 +24,7 @@ from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.driver_volumes import CreateDriverVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile
-from tests.actors.control.world import World
+from tests.plan.requests.world import World
 
 DEPLOYER = Person("anna", Access.DEPLOYER, ("shop",))
 DEFAULT_CAPABILITIES = {

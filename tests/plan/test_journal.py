@@ -7,7 +7,6 @@ from collections.abc import Sequence
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.groups import signed
 from swarm.model.changes import Create, Delete, Group, Kind, Update
 from swarm.model.ids import Instant, NodeId, TaskId, Version
 from swarm.model.objects import Network
@@ -16,6 +15,7 @@ from swarm.model.states import Availability
 from swarm.model.store.store import Store
 from swarm.plan import journal
 from swarm.plan.journal import BEGINNING, Journal, position_of
+from swarm.plan.requests.transactions import signed
 from tests.plan.world import World, spec
 
 

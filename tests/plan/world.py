@@ -13,7 +13,6 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.actors.control.services.writes import rollback_service, update_service
 from swarm.model.changes import Advance, Assign, Change, Create, Delete, Group, Kind, Update
 from swarm.model.events import Event
 from swarm.model.ids import ClusterId, Ids, Instant, NodeId, RevisionNumber, ServiceId, TaskId
@@ -44,6 +43,7 @@ from swarm.plan.progress.progress import progress_in_slices
 from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.reap import Reaper
+from swarm.plan.requests.services import rollback_service, update_service
 from swarm.plan.runs.planner import RunsPlanner
 from swarm.plan.schedule.planner import Scheduler
 from swarm.plan.services.global_services import GlobalPlanner

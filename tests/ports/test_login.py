@@ -12,7 +12,7 @@ from swarm.model.objects import Node
 from swarm.model.specs import NodeDescription
 from swarm.model.store.node_names import author_name
 from swarm.ports.system.login import login_of
-from tests.actors.control.world import World
+from tests.plan.requests.world import World
 
 GONE = 2**22 + 1
 """No process has this ID, so only the user ID is known."""

@@ -7,10 +7,10 @@ from contextlib import suppress
 import pytest
 import trio
 
-from swarm.actors.control.services import writes
 from swarm.actors.exec import exec
 from swarm.executors.programs import Program
 from swarm.model.people import Access
+from swarm.plan.requests import services as writes
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import run_world
 from swarm.wire.messages.control import CreateService, FollowLogs

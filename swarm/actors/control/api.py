@@ -16,19 +16,12 @@ import trio
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control import network_requests, views
-from swarm.actors.control.authorization import authorize_changes
+from swarm.actors.control import views
 from swarm.actors.control.cluster.cluster_api import ClusterApi
-from swarm.actors.control.driver_volumes import with_driver_volumes
 from swarm.actors.control.foresight import ForesightApi
-from swarm.actors.control.lookup import find_node, find_service, find_task
 from swarm.actors.control.nodes_api import NodesApi
 from swarm.actors.control.replies import restore_hidden
 from swarm.actors.control.requests import Read
-from swarm.actors.control.secrets.secret_requests import still_newest, with_versions
-from swarm.actors.control.services import writes
-from swarm.actors.control.services.endpoints import with_endpoint_mode
-from swarm.actors.control.services.ports import with_modes, with_ports
 from swarm.actors.control.services.why import service_why, with_scaling
 from swarm.actors.control.slices import in_slices
 from swarm.actors.control.streams.event_watch import follow_events
@@ -47,6 +40,14 @@ from swarm.model.store.view import StoreView
 from swarm.plan.progress.counts import keeps_failing
 from swarm.plan.progress.preview import preview_slices
 from swarm.plan.progress.reports import ServiceProgress
+from swarm.plan.requests import networks as network_requests
+from swarm.plan.requests import services as writes
+from swarm.plan.requests.authorization import authorize_changes
+from swarm.plan.requests.csi_volumes import with_driver_volumes
+from swarm.plan.requests.endpoints import with_endpoint_mode
+from swarm.plan.requests.lookup import find_node, find_service, find_task
+from swarm.plan.requests.published_ports import with_modes, with_ports
+from swarm.plan.requests.secrets import still_newest, with_versions
 from swarm.runtime.actor import on
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import control as api

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.control.lookup import find_node
 from swarm.actors.control.requests import OperatorsActor
 from swarm.actors.control.slices import in_slices
 from swarm.model.ids import Ids
@@ -13,6 +12,7 @@ from swarm.model.states import NodeState, Role
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.foreseen import Foresight
 from swarm.plan.progress.foresight import Happening, foresee, newcomers
+from swarm.plan.requests.lookup import find_node
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn

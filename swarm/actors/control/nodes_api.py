@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from swarm.actors.control import node_requests, views
-from swarm.actors.control.lookup import find_node
+from swarm.actors.control import views
 from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorsActor, Read
 from swarm.actors.control.streams.progress import follow_drain
 from swarm.actors.raft.messages import CheckDemotion, RaftStatusView
@@ -15,6 +14,8 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.reports import DrainProgress
+from swarm.plan.requests import nodes as node_requests
+from swarm.plan.requests.lookup import find_node
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import StreamTurn, Turn

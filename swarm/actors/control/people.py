@@ -10,7 +10,6 @@ from collections.abc import Iterator, Sequence
 from attrs import astuple, evolve
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.lookup import the_cluster
 from swarm.actors.control.permissions import with_article
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, OperatorsActor, Read
 from swarm.actors.store.messages import ProposeChanges
@@ -28,6 +27,7 @@ from swarm.model.store.node_names import author_name
 from swarm.model.store.view import StoreView
 from swarm.plan.logins import needs_invitation
 from swarm.plan.quotas import measure_user
+from swarm.plan.requests.lookup import the_cluster
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -13,8 +13,6 @@ from typing import Any, TypeAlias
 
 from attrs import frozen
 
-from swarm.actors.control.lookup import find_service, find_task
-from swarm.actors.control.refusals import refuse_requirements
 from swarm.actors.control.replies import restore_hidden, veil
 from swarm.ca.identity import Peer
 from swarm.executors.programs import Copy, Program
@@ -44,6 +42,8 @@ from swarm.plan.access.requirements import (
     list_running_specs,
 )
 from swarm.plan.access.revisions import find_root_access
+from swarm.plan.requests.lookup import find_service, find_task
+from swarm.plan.requests.refusals import refuse_requirements
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     control,

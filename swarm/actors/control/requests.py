@@ -14,13 +14,13 @@ from typing import Any, TypeVar
 import trio
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.authorization import authorize_changes
-from swarm.actors.control.groups import check_versions, refused, signed
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
 from swarm.model.changes import Group
 from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
+from swarm.plan.requests.authorization import authorize_changes
+from swarm.plan.requests.transactions import check_versions, refused, signed
 from swarm.runtime.actor import Actor
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, unwrapping_refusals
 from swarm.runtime.ref import Sink

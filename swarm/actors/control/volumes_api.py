@@ -10,13 +10,15 @@ from contextlib import suppress
 
 import trio
 
-from swarm.actors.control import driver_volumes, volume_directories, volume_requests
 from swarm.actors.control.requests import OperatorsActor
 from swarm.model.changes import Group
 from swarm.model.ids import NodeId
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volume_markers import Directory
+from swarm.plan.requests import csi_volumes as driver_volumes
+from swarm.plan.requests import volume_directories
+from swarm.plan.requests import volumes as volume_requests
 from swarm.plan.volumes.reconcile import replace_directories
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError

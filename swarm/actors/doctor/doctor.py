@@ -16,7 +16,6 @@ from attrs import frozen
 
 import swarm
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.lookup import find_node, the_cluster
 from swarm.actors.control.requests import OperatorsActor, ending
 from swarm.actors.doctor.asking import NODES_AT_ONCE, ask, examine
 from swarm.actors.doctor.examiner import ask_all
@@ -41,6 +40,7 @@ from swarm.plan.doctor.ways import manager_findings, way_findings
 from swarm.plan.doctor.words import DISK_LOAD
 from swarm.plan.networks.directory import address_of
 from swarm.plan.nodes.leases import holders
+from swarm.plan.requests.lookup import find_node, the_cluster
 from swarm.runtime.actor import on
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink

@@ -21,7 +21,6 @@ from attrs import evolve
 
 from swarm.actors.agent.entering import GetEntrance, ListTasksHere
 from swarm.actors.context import ManagerContext, NodeContext
-from swarm.actors.control.lookup import find_service, find_task
 from swarm.actors.exec.messages import OfferInput
 from swarm.actors.exec.running import run_here
 from swarm.actors.store.messages import ReadBarrier
@@ -33,6 +32,7 @@ from swarm.model.objects import Task
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.programs import command_text, named_here, runs, task_to_enter
+from swarm.plan.requests.lookup import find_service, find_task
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request

@@ -13,9 +13,7 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.lookup import find_node
 from swarm.actors.control.requests import OperatorsActor
-from swarm.actors.control.secrets.secret_requests import update_file
 from swarm.actors.dispatcher.permitted import bounded_text
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.model.changes import Group, Kind
@@ -39,6 +37,8 @@ from swarm.plan.images.logins import (
 from swarm.plan.images.needs import Copy, Deletions, copies_to_make, needed_among, needs_of
 from swarm.plan.images.views import ClusterImage, images_of, named
 from swarm.plan.networks.directory import address_of
+from swarm.plan.requests.lookup import find_node
+from swarm.plan.requests.secrets import update_file
 from swarm.ports import threads
 from swarm.ports.probes import kill_group
 from swarm.runtime.actor import on

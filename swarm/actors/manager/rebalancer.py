@@ -12,7 +12,6 @@ from collections.abc import Iterable
 import trio
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.lookup import find_service
 from swarm.actors.control.requests import OperatorsActor
 from swarm.actors.control.slices import in_slices
 from swarm.actors.store.messages import ProposeChanges
@@ -21,6 +20,7 @@ from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.store.view import StoreView
 from swarm.plan.rebalance import HOUR_S, MOVES_MAX, Move, begin, call_off, first_moves, is_quiet, may_move, most_an_hour
+from swarm.plan.requests.lookup import find_service
 from swarm.plan.services.moves import is_sent_away
 from swarm.runtime.actor import on
 from swarm.runtime.errors import SwarmError

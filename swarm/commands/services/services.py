@@ -10,7 +10,6 @@ from typing import Any
 
 import typer
 
-from swarm.actors.control.tables import mode_name, replicas_text, runs_text
 from swarm.commands import listing, output
 from swarm.commands.compose.source.env_files import raw_variables
 from swarm.commands.context import Context, checking_usage, read_secret, stop, typed_name, usage
@@ -21,6 +20,7 @@ from swarm.commands.services.scaling import step_text
 from swarm.commands.services.schedule import schedule_text
 from swarm.commands.services.spec import changed_spec, new_spec, scaled_spec
 from swarm.commands.services.tasks import print_tasks, with_usage
+from swarm.commands.tables import mode_name, replicas_text, runs_text
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Revision
 from swarm.model.specs import Replicated, ReplicatedJob, ServiceSpec

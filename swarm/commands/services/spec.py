@@ -11,7 +11,6 @@ from collections.abc import Iterable, Sequence
 
 from attrs import evolve, fields
 
-from swarm.actors.control.tables import mode_name
 from swarm.commands import parse
 from swarm.commands.services.after import with_after
 from swarm.commands.services.flag_values import (
@@ -30,6 +29,7 @@ from swarm.commands.services.network_uses import with_networks
 from swarm.commands.services.scaling import with_scaling
 from swarm.commands.services.schedule import with_schedule
 from swarm.commands.services.secret_uses import with_files
+from swarm.commands.tables import mode_name
 from swarm.model.cronjob import RUN_RESTARTS
 from swarm.model.labels import with_stop_delay
 from swarm.model.specs import (

@@ -10,9 +10,9 @@ from typing import Any, TypeAlias
 
 from attrs import fields, frozen
 
-from swarm.actors.control.tables import mode_name, ports_text, runs_text
 from swarm.commands.output import size
 from swarm.commands.services.tasks import cpu_text, open_ports_text
+from swarm.commands.tables import mode_name, ports_text, runs_text
 from swarm.model.image import image_name
 from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, Role, TaskState, UpdateState
 from swarm.model.usage import TaskUsage

@@ -40,8 +40,8 @@ from swarm.wire.messages.driver_volumes import CreateDriverVolume
 from swarm.wire.messages.programs import RunProgram
 from swarm.wire.messages.secrets import CreateFile, InspectFile, UpdateFile
 from swarm.wire.registry import OPERATORS, PEOPLE, At, declared
-from tests.actors.control.world import World
 from tests.conftest import Golden
+from tests.plan.requests.world import World
 
 VIC = Person("vic")
 ANNA = Person("anna", Access.DEPLOYER, ("shop",), since=Instant(100.0))

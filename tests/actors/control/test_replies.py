@@ -38,7 +38,7 @@ from swarm.wire.messages.control import (
 from swarm.wire.messages.events import EventsSeen, FollowEvents
 from swarm.wire.messages.secrets import FileView, ListFiles
 from swarm.wire.registry import declared
-from tests.actors.control.world import World
+from tests.plan.requests.world import World
 
 VIC = Person("vic")
 ANNA = Person("anna", Access.DEPLOYER, ("shop",))

@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.actors.control import lookup, views
-from swarm.actors.control.lookup import find_node, find_service, find_task
-from swarm.actors.control.tables import replicas_text
+from swarm.actors.control import views
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.commands.services.tasks import _waiting_text
+from swarm.commands.tables import replicas_text
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import JoinTokens, ManagerStatus, NodeStatus, TaskStatus
@@ -21,8 +20,10 @@ from swarm.model.specs import (
 )
 from swarm.model.states import NodeState, Role, TaskState
 from swarm.plan.progress.preview import PlannedStep
+from swarm.plan.requests import lookup
+from swarm.plan.requests.lookup import find_node, find_service, find_task
 from swarm.wire.messages.node import MemberView
-from tests.actors.control.world import World, web
+from tests.plan.requests.world import World, web
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from swarm.model.states import TaskState
 from swarm.runtime import Actor, Scope, StreamTurn, SwarmError, on, open_scope
 from swarm.runtime.ref import Sink
 from swarm.wire.messages.programs import ProgramOutput, RunThere
-from tests.actors.control.world import World, web
+from tests.plan.requests.world import World, web
 
 
 def test_a_slot_is_no_beginning_of_an_id() -> None:

@@ -15,7 +15,7 @@ from swarm.model.specs import HeldImage
 from swarm.runtime import open_scope
 from swarm.testing.doubles.local_store import LocalStoreActor
 from swarm.wire.messages.images import ListImages, ReportImageTrouble
-from tests.actors.control.world import World
+from tests.plan.requests.world import World
 
 
 async def test_the_newest_are_told_however_many_there_were(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from swarm.plan.services.moves import is_sent_away
 from swarm.runtime import SwarmError, open_scope
 from swarm.testing.doubles.local_store import LocalStoreActor
 from swarm.wire.messages.rebalance import BeginMove, PlanMoves
-from tests.actors.control.world import World, web
+from tests.plan.requests.world import World, web
 
 
 async def test_a_plan_and_its_first_move(autojump_clock: Any) -> None:

@@ -32,7 +32,7 @@ from swarm.wire.messages.volume_moves import (
     ReportVolumeCopied,
     VolumeTasks,
 )
-from tests.actors.control.world import World
+from tests.plan.requests.world import World
 
 LONG = "no " * 100_000
 

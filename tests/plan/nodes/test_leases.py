@@ -9,13 +9,13 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.actors.control.node_requests import fence_node, remove_node
 from swarm.docker_api.fields.service import read_service, show_service
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, Placement, Replicated, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState, UpdateState
 from swarm.plan.nodes.leases import CLOCKS, KILL_S, LEASE_S, SUCCESSOR_AFTER_S, Leases, may_run_on
+from swarm.plan.requests.nodes import fence_node, remove_node
 from swarm.runtime.errors import SwarmError
 from tests.plan.world import CountingIds, World, preview, spec
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.services.writes import check_spec, create_service
 from swarm.model.changes import Create
 from swarm.model.copies import Copies, CopyRule, OnLoss
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
 from swarm.model.states import FailureAction, MountType, TaskState, UpdateState
+from swarm.plan.requests.services import check_spec, create_service
 from swarm.runtime.errors import ErrorCode, SwarmError
 from tests.plan.world import CountingIds, World
 

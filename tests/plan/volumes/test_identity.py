@@ -7,8 +7,6 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.actors.control.volume_directories import set_homes
-from swarm.actors.control.volume_requests import move_volume, remove_volumes, volume_views
 from swarm.actors.volumes.orders import tasks_by_node
 from swarm.model.changes import Create, Update
 from swarm.model.copies import OnLoss
@@ -17,6 +15,8 @@ from swarm.model.specs import EXTERNAL, Placement, Replicated, ReplicatedJob
 from swarm.model.states import Availability, MoveStep, NodeState, Role, TaskState
 from swarm.model.versions import VOLUME_GENERATIONS
 from swarm.model.volume_markers import Marker, continue_generation, derive_generation, start_generation
+from swarm.plan.requests.volume_directories import set_homes
+from swarm.plan.requests.volumes import move_volume, remove_volumes, volume_views
 from swarm.plan.volumes.explain import loss_of
 from swarm.plan.volumes.failover import given_up
 from swarm.plan.volumes.forecast import assume_node_reports

@@ -7,8 +7,6 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.actors.control.volume_directories import set_homes
-from swarm.actors.control.volume_requests import move_volume
 from swarm.model.changes import Advance, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Move, Volume
@@ -16,6 +14,8 @@ from swarm.model.specs import ContainerSpec, Mount, Replicated, ResourceRequirem
 from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.versions import VOLUME_HOMES
 from swarm.plan.aside import Stumbled
+from swarm.plan.requests.volume_directories import set_homes
+from swarm.plan.requests.volumes import move_volume
 from swarm.plan.volumes.migration import Step, apply_pass_report, find_drain_moves, plan_step
 from swarm.plan.volumes.migration_planner import MovesPlanner
 from swarm.plan.volumes.targets import MoveTargets

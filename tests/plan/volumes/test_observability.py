@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.volume_directories import promote_directory
 from swarm.actors.web.exposition import written
 from swarm.actors.web.families import collect_volume_metrics
 from swarm.docker_api.event_json import api_events
@@ -31,6 +30,7 @@ from swarm.model.volume_markers import (
 from swarm.model.volumes import Home, Move, Verification, Volume
 from swarm.plan.doctor.volume_findings import ABORTED_MOVE_S, volume_findings
 from swarm.plan.journal import BEGINNING, Journal, stamp_volumes
+from swarm.plan.requests.volume_directories import promote_directory
 from swarm.plan.volumes.failover import apply_failover_report
 from swarm.plan.volumes.migration import cancel_move, plan_step
 from swarm.plan.volumes.reconcile import apply_report, reconcile

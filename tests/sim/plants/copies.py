@@ -9,10 +9,10 @@ import trio
 from attrs import evolve
 
 from swarm.actors.agent.leases import LeaseKeeper
-from swarm.actors.control import volume_requests
 from swarm.actors.volumes import node_volumes
 from swarm.plan.nodes.leases import Leases
 from swarm.plan.progress import foresight
+from swarm.plan.requests import volumes as volume_requests
 from swarm.plan.services import automatic_failover
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.volumes import failover, reconcile

@@ -8,9 +8,9 @@ import trio
 from attrs import evolve
 
 import swarm.actors.control.api as api
-import swarm.actors.control.secrets.secret_requests as files
 import swarm.actors.dispatcher.dispatcher as dispatcher
 import swarm.plan.reap as reap
+import swarm.plan.requests.secrets as files
 from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
 from swarm.actors.agent.tasks.operations import TaskOperations
 from swarm.model.changes import Delete, Kind

@@ -11,13 +11,13 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.actors.control import volume_directories
 from swarm.actors.volumes import node_volumes
 from swarm.model import mounts
 from swarm.model.ids import NEVER
 from swarm.model.specs import EXTERNAL
 from swarm.model.volume_markers import DirectoryRole
 from swarm.plan import restore
+from swarm.plan.requests import volume_directories
 from swarm.plan.schedule import by_volume
 from swarm.plan.services import jobs, slots
 from swarm.plan.volumes import (

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.actors.control import lookup, views
-from swarm.actors.control.cluster import settings
+from swarm.actors.control import views
 from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorsActor, ending
 from swarm.actors.raft.messages import SnapshotTaken, TakeSnapshot
 from swarm.actors.store.messages import ReadBarrier
@@ -13,6 +12,7 @@ from swarm.model.ids import ClusterId
 from swarm.model.objects import Cluster
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
+from swarm.plan.requests import lookup, settings
 from swarm.ports.clock import Clock
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -8,8 +8,6 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.cluster import roots
-from swarm.actors.control.lookup import the_cluster
 from swarm.actors.control.requests import OperatorsActor
 from swarm.actors.control.streams.progress import follow
 from swarm.actors.store.messages import WatchStore
@@ -20,6 +18,8 @@ from swarm.ca.identity import PeerRole
 from swarm.model.changes import Group, Kind
 from swarm.model.objects import Cluster
 from swarm.model.store.view import StoreView
+from swarm.plan.requests import root_rotation as roots
+from swarm.plan.requests.lookup import the_cluster
 from swarm.ports.clock import Clock
 from swarm.runtime.actor import on
 from swarm.runtime.ref import Ref, Sink

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.control.lookup import the_cluster
 from swarm.actors.control.requests import OperatorsActor, Read
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token, parse_token, secret_digest
 from swarm.model.changes import Group, Update
@@ -12,6 +11,7 @@ from swarm.model.ids import Instant
 from swarm.model.limited_tokens import LimitedToken, valid_tokens
 from swarm.model.quote import quoted
 from swarm.model.store.view import StoreView
+from swarm.plan.requests.lookup import the_cluster
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -17,7 +17,6 @@ from typing import TypeAlias
 import trio
 from attrs import define, evolve, field
 
-from swarm.actors.control.lookup import find_service, find_task
 from swarm.actors.control.requests import READ_TIMEOUT_S
 from swarm.actors.control.slices import in_slices
 from swarm.actors.control.views import task_view
@@ -33,6 +32,7 @@ from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.progress import SLICE, tasks_in_slices
+from swarm.plan.requests.lookup import find_service, find_task
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.backoff import Backoff
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -5,11 +5,11 @@
 
 from __future__ import annotations
 
-from swarm.actors.control.authorization import authorize_changes
 from swarm.actors.control.requests import OperatorsActor, Read
-from swarm.actors.control.secrets import secret_requests
 from swarm.model.changes import Group
 from swarm.model.store.view import StoreView
+from swarm.plan.requests import secrets as secret_requests
+from swarm.plan.requests.authorization import authorize_changes
 from swarm.runtime.actor import on
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import secrets as api

@@ -11,7 +11,6 @@ from typing import TypeAlias
 
 from attrs import evolve
 
-from swarm.actors.control.services.ports import unserved
 from swarm.actors.control.views import service_view, task_views
 from swarm.model.ids import Instant, NodeId, RevisionNumber
 from swarm.model.objects import Service, Task
@@ -19,6 +18,7 @@ from swarm.model.specs import Global, GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.waits import step_under_way
+from swarm.plan.requests.published_ports import unserved
 from swarm.plan.scaled import steps_of
 from swarm.plan.schedule.explain import Explanation, NodeVerdict, explain, explain_spec
 from swarm.plan.services.restart import due_text

@@ -11,7 +11,6 @@ import trio
 from attrs import evolve
 
 from swarm.actors.control.requests import READ_TIMEOUT_S, ending
-from swarm.actors.control.services.ports import unserved
 from swarm.actors.control.slices import in_slices
 from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
 from swarm.model.changes import Kind
@@ -23,6 +22,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.progress.drain import drain_progress
 from swarm.plan.progress.progress import progress_in_slices
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
+from swarm.plan.requests.published_ports import unserved
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Ref, Sink

@@ -11,7 +11,6 @@ from typing import Any
 
 import trio
 
-from swarm.actors.control.lookup import the_cluster
 from swarm.actors.engine_api.cluster.answers import KeptList, listed, switch, text_of
 from swarm.actors.engine_api.cluster.cluster import ClusterClient
 from swarm.actors.engine_api.cluster.visible import make_index
@@ -32,6 +31,7 @@ from swarm.model.objects import Network, Service, Task
 from swarm.model.spelling import asks_the_same
 from swarm.model.states import FileKind, Membership, TaskState
 from swarm.model.store.view import StoreView
+from swarm.plan.requests.lookup import the_cluster
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView
 from swarm.wire.routing.audit_rules import describe_access

@@ -12,7 +12,6 @@ from collections.abc import Iterable
 
 from attrs import evolve
 
-from swarm.actors.control.groups import older_managers
 from swarm.actors.control.replies import restore_hidden
 from swarm.actors.engine_api.cluster.answers import read_version, with_body
 from swarm.actors.engine_api.cluster.reads import Handlers
@@ -29,6 +28,7 @@ from swarm.model.quote import brief
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.versions import ACCESS_CONTROL
+from swarm.plan.requests.transactions import older_managers
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService, RemoveService, RollbackService, UpdateService
 

@@ -8,7 +8,6 @@ from contextlib import suppress
 import trio
 from attrs import evolve
 
-from swarm.actors.control.lookup import the_cluster
 from swarm.actors.engine_api.cluster.answers import is_on, read_version, switch, with_body
 from swarm.actors.engine_api.cluster.cluster import NOT_A_MANAGER, ClusterClient
 from swarm.actors.engine_api.cluster.reads import Handlers
@@ -29,6 +28,7 @@ from swarm.model.objects import Cluster, network_key
 from swarm.model.quote import brief
 from swarm.model.specs import ClusterSettings
 from swarm.model.states import FileKind, Role
+from swarm.plan.requests.lookup import the_cluster
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetToken, RemoveNode, UpdateClusterSettings, UpdateNode
 from swarm.wire.messages.locks import GetUnlockKey

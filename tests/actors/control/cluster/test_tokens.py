@@ -7,8 +7,6 @@ from attrs import evolve
 
 from swarm.actors.control import views
 from swarm.actors.control.cluster.tokens import TOKENS_MAX, create_token, remove_tokens, token_views
-from swarm.actors.control.groups import check_versions
-from swarm.actors.control.lookup import the_cluster
 from swarm.ca import certificates as pki
 from swarm.model.changes import Create, Update
 from swarm.model.codec.plain import encoder
@@ -16,10 +14,12 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node
 from swarm.model.specs import NodeDescription
 from swarm.model.states import Role
+from swarm.plan.requests.lookup import the_cluster
+from swarm.plan.requests.transactions import check_versions
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.tokens import CreateToken, LimitedTokenView
-from tests.actors.control.world import NOW, World
+from tests.plan.requests.world import NOW, World
 
 ROOT = pki.create_root(pki.new_key(b"r" * pki.KEY_RANDOM_BYTES), bytes(pki.SERIAL_RANDOM_BYTES), 1.8e9)
 ENTROPY = SeededEntropy("tokens")

@@ -18,7 +18,7 @@ from swarm.testing.sim.machine import SimClock
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService, RemoveService
 from swarm.wire.messages.events import EventsSeen, FollowEvents
-from tests.actors.control.world import World as LocalWorld
+from tests.plan.requests.world import World as LocalWorld
 
 
 async def first(world: World, node: str, request: FollowEvents, count: int) -> list[ClusterEvent]:

@@ -25,7 +25,7 @@ from swarm.testing.doubles.local_store import LocalStoreActor, Replay
 from swarm.testing.sim.machine import SimClock
 from swarm.wire.messages.node import MemberView
 from swarm.wire.messages.overview import ClusterChanges
-from tests.actors.control.world import NOW, World, web
+from tests.plan.requests.world import NOW, World, web
 
 FOLLOWER = RaftStatusView(RaftId(1), "follower", 1, None, 5, 5)
 

@@ -29,7 +29,7 @@ from swarm.runtime import LocalRef, SwarmError, Turn, on, open_scope
 from swarm.testing.doubles.local_store import LocalStoreActor, Replay
 from swarm.testing.sim.machine import SimClock
 from swarm.wire.messages.control import ServiceProgress, WatchService
-from tests.actors.control.world import World, web
+from tests.plan.requests.world import World, web
 
 RUNS = ServiceProgress(ServiceId("s"), "replicated", desired=2, running=2, converged=True)
 WAITS = evolve(RUNS, running=1, converged=False)

@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 import trio
 
-from swarm.actors.control import network_requests, views
-from swarm.actors.control.secrets import secret_requests
-from swarm.actors.control.services import writes
+from swarm.actors.control import views
 from swarm.actors.engine_api.cluster import reads
 from swarm.docker_api import service_json as docker_services
 from swarm.model.specs import ContainerSpec, GlobalJob, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
+from swarm.plan.requests import networks as network_requests
+from swarm.plan.requests import secrets as secret_requests
+from swarm.plan.requests import services as writes
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, ListServices, ListTasks
 from swarm.wire.messages.networks import CreateNetwork, ListNetworks

@@ -1,0 +1,131 @@
+"""What requests about nodes change, decided on a real store without any actor."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from swarm.model.changes import Update
+from swarm.model.ids import Instant, Version
+from swarm.model.objects import NodeStatus
+from swarm.model.specs import (
+    NodeSpec,
+)
+from swarm.model.states import Availability, NodeState, Role, TaskState
+from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.requests import lookup
+from swarm.plan.requests import nodes as node_requests
+from swarm.plan.requests.lookup import find_node, find_task
+from swarm.plan.requests.transactions import refused
+from swarm.runtime.errors import ErrorCode, SwarmError
+from tests.plan.requests.world import NOW, World, web
+
+
+@pytest.fixture
+def world() -> World:
+    return World()
+
+
+def test_a_ready_node_is_removed_only_by_force_and_a_member_of_the_managers_only_when_it_is_lost(world: World) -> None:
+    ready = world.node("r", status=NodeStatus(NodeState.READY))
+    manager, spec = NodeSpec(desired_role=Role.MANAGER), NodeStatus(NodeState.DOWN)
+    live = world.node("m", role=Role.MANAGER, spec=manager, status=NodeStatus(NodeState.READY))
+    lost = world.node("l", role=Role.MANAGER, spec=manager, status=spec)
+    for node, force, member, words in (
+        (ready, False, False, "is ready"),
+        (live, True, True, "is a manager"),
+        (lost, False, True, "is a manager"),
+    ):
+        with pytest.raises(SwarmError) as error:
+            node_requests.remove_node(world.store, node, force, NOW, member=member)
+        assert error.value.code is ErrorCode.PRECONDITION and words in error.value.text
+        assert ("lost just now" in str(error.value.details)) is (node == live), "how to go on when it was lost just now"
+    for node, force, member in ((ready, True, False), (lost, True, True)):
+        _, group = node_requests.remove_node(world.store, node, force, NOW, member=member)
+        world.apply(group)
+        assert world.store.node(node) is None
+
+
+def test_the_last_one_that_is_to_be_a_manager_is_not_demoted(world: World) -> None:
+    only = world.node("m", role=Role.MANAGER, spec=NodeSpec(desired_role=Role.MANAGER))
+    world.node("w")
+    version = world.store.node(only).version
+    with pytest.raises(SwarmError, match="only manager"):
+        node_requests.update_node(world.store, only, version, NodeSpec())
+    other = world.node("n", spec=NodeSpec(desired_role=Role.MANAGER))
+    assert node_requests.update_node(world.store, only, version, NodeSpec())
+    assert node_requests.update_node(world.store, other, world.store.node(other).version, NodeSpec())
+
+
+def test_what_a_drain_does_with_stuck_tasks_is_said_for_that_drain_alone(world: World) -> None:
+    """Whoever activates the node may be a client of Docker's API, which does not know the setting."""
+    id = world.node("w")
+    for availability, stops in ((Availability.DRAIN, True), (Availability.ACTIVE, False), (Availability.PAUSE, False)):
+        spec = NodeSpec(availability=availability, stops_stuck=True)
+        world.apply(node_requests.update_node(world.store, id, world.store.node(id).version, spec))
+        assert world.store.node(id).spec.stops_stuck is stops
+
+
+def test_of_two_managers_that_are_demoted_at_once_one_stays(world: World) -> None:
+    """Each request saw the other node as a manager that stays."""
+    spec = NodeSpec(desired_role=Role.MANAGER)
+    first, second = world.node("a", spec=spec), world.node("b", spec=spec)
+    groups = [
+        node_requests.update_node(world.store, id, world.store.node(id).version, NodeSpec()) for id in (first, second)
+    ]
+    results, _ = world.store.apply(groups, Version(world.store.version + 1))
+    assert refused(results[:1]) is None
+    refusal = refused(results)
+    assert refusal is not None and refusal.code is ErrorCode.OUT_OF_DATE
+    assert [node.id for node in world.store.nodes() if node.spec.desired_role is Role.MANAGER] == [second]
+
+
+def test_a_removed_node_is_refused_from_then_on_and_its_tasks_are_orphaned(world: World) -> None:
+    id = world.service(web())
+    node = world.node("down", status=NodeStatus(NodeState.DOWN), certificate_expires_at=Instant(5000.0))
+    task = world.task(id, 1, node_id=node)
+    world.status(task, TaskState.RUNNING)
+    _, group = node_requests.remove_node(world.store, "down", False, Instant(1_000_000.0), member=False)
+    world.apply(group)
+    orphan = find_task(world.store, task)
+    assert orphan.status.state is TaskState.ORPHANED and "down" in orphan.status.error
+    cluster = lookup.the_cluster(world.store)
+    assert cluster.removed_nodes == {node: 5000.0, "without-expiry": 0.0}
+
+
+def test_the_removed_are_refused_until_a_week_after_their_certificates_end(world: World) -> None:
+    """Clocks differ. Whoever goes next takes those along whose week is over."""
+    week = 7 * 86400.0
+    first = world.node("first", certificate_expires_at=Instant(5000.0))
+    names = [world.node(name, certificate_expires_at=Instant(9e9)) for name in ("second", "third")]
+    for name, now in (("first", 1000.0), ("second", 5000.0 + week), ("third", 5001.0 + week)):
+        _, group = node_requests.remove_node(world.store, name, False, Instant(now), member=False)
+        world.apply(group)
+        assert (first in lookup.the_cluster(world.store).removed_nodes) is (name != "third")
+    assert lookup.the_cluster(world.store).removed_nodes.keys() >= set(names)
+
+
+def test_a_nodes_spec_is_replaced_at_the_version_that_was_seen(world: World) -> None:
+    id = world.node("a")
+    node = find_node(world.store, "a")
+    drained = evolve(node.spec, availability=Availability.DRAIN)
+    world.apply(node_requests.update_node(world.store, id, node.version, drained))
+    assert find_node(world.store, "a").spec.availability is Availability.DRAIN
+    with pytest.raises(SwarmError) as error:
+        node_requests.update_node(world.store, id, node.version, drained)
+    assert error.value.code is ErrorCode.OUT_OF_DATE
+
+
+@pytest.mark.parametrize(("state", "hint"), [(NodeState.READY, "drain"), (NodeState.DISCONNECTED, "try again")])
+def test_only_a_lost_node_is_said_to_be_off(world: World, state: NodeState, hint: str) -> None:
+    id = world.node("w1", status=NodeStatus(state, since=NOW))
+    with pytest.raises(SwarmError, match="and not lost") as error:
+        node_requests.fence_node(world.store, "w1", NOW)
+    assert hint in error.value.details["hint"]
+    node = world.store.node(id)
+    assert node is not None
+    world.apply((Update(evolve(node, status=NodeStatus(NodeState.DOWN, since=NOW))),))
+    _, group = node_requests.fence_node(world.store, "w1", NOW)
+    world.apply(group)
+    after = world.store.node(id)
+    assert after is not None and is_fenced(after)

@@ -1,0 +1,163 @@
+"""Quotas of deployers."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from swarm.actors.control.people import describe_overlaps, describe_user, written
+from swarm.commands.people import describe_quota, parse_quota
+from swarm.model.changes import Advance, Delete, Kind, Update
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import UpdateStatus
+from swarm.model.people import Access, Person, Quota
+from swarm.model.specs import (
+    Autoscale,
+    Global,
+    Measure,
+    Overlap,
+    Replicated,
+    ReplicatedJob,
+    ResourceRequirements,
+    Resources,
+    ScaleMetric,
+    Schedule,
+)
+from swarm.model.states import TaskState, UpdateState
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.people import WritePerson
+from tests.plan.requests.deployers import ADMIN, ANNA, DEPLOYER, Cluster, build
+from tests.plan.requests.world import NOW
+
+GIB, CORE = 1 << 30, 10**9
+
+
+def limit(name="shop_web", replicas=1, *, cpu=0, memory=0, reserved=0, **service):
+    resources = ResourceRequirements(Resources(cpu * CORE, memory * GIB), Resources(0, reserved * GIB))
+    return build(name, task={"resources": resources}, service={"mode": Replicated(replicas), **service})
+
+
+def with_quota(text):
+    return Cluster(evolve(ANNA, quota=parse_quota(text)))
+
+
+@pytest.mark.parametrize(
+    ("quota", "spec", "text"),
+    [
+        ("tasks=5", limit(replicas=4), "6 tasks, and the quota is 5"),
+        ("tasks=5", limit(autoscale=Autoscale(1, 4, (ScaleMetric(Measure.MEMORY, 50),)), memory=1), "6 tasks"),
+        ("tasks=5", limit(mode=Global()), "6 tasks"),
+        ("tasks=5", limit(mode=ReplicatedJob(4, 9)), "6 tasks"),
+        ("tasks=5", limit(mode=ReplicatedJob(), schedule=Schedule("@daily", overlap=Overlap.ALLOW)), "102 tasks"),
+        ("cpu=4", limit(cpu=3), "5 CPU, and the quota is 4"),
+        ("memory=4G", limit(mode=Global(), reserved=1), "6 GiB of memory, and the quota is 4 GiB"),
+        ("cpu=4,memory=4G", limit(cpu=1), "has a quota for memory, so service shop_web needs a limit"),
+    ],
+)
+def test_service_beyond_the_quota_is_refused(quota, spec, text):
+    cluster = with_quota(quota)
+    for number in range(4):
+        cluster.node(f"w{number}")
+    cluster.deploy(ADMIN, limit("blog_web", 50, cpu=1, memory=1))
+    cluster.deploy(DEPLOYER, limit("shop_db", 2, cpu=1, memory=1))
+    with pytest.raises(SwarmError, match=text):
+        cluster.deploy(DEPLOYER, spec)
+    cluster.deploy(DEPLOYER, limit(replicas=2, cpu=1, memory=1))
+
+
+def test_user_above_the_quota_can_update_and_scale_down_only():
+    cluster = with_quota("tasks=2,memory=1G")
+    cluster.deploy(ADMIN, limit(replicas=9))
+    cluster.deploy(DEPLOYER, build(image="nginx:2", service={"mode": Replicated(8)}))
+    assert cluster.get_spec().confinement.capped == ("memory",)
+    with pytest.raises(SwarmError, match="quota"):
+        cluster.roll_back(DEPLOYER)
+
+
+@pytest.mark.parametrize("holder", ["running task", "previous revision"])
+def test_stalled_update_does_not_free_the_quota(holder):
+    cluster = with_quota("memory=4G")
+    cluster.deploy(DEPLOYER, limit(memory=4))
+    id = cluster.store.service_named("shop_web").id
+    if holder == "running task":
+        cluster.status(cluster.task(id, 1), TaskState.RUNNING)
+    cluster.deploy(DEPLOYER, limit(memory=1))
+    if holder == "previous revision":
+        cluster.apply((Update(evolve(cluster.store.service(id), update_status=UpdateStatus(UpdateState.UPDATING))),))
+    with pytest.raises(SwarmError, match="5 GiB"):
+        cluster.deploy(DEPLOYER, limit("shop_more", memory=1))
+
+
+def test_usage_is_shown_beside_the_quota():
+    cluster = with_quota("cpu=4,memory=8G,tasks=50")
+    cluster.deploy(DEPLOYER, limit(replicas=3, cpu=1, memory=1))
+    shown = describe_user(cluster.store, cluster.store.cluster.people[0], NOW)
+    assert describe_quota(shown) == "quota: 3 of 4 CPU, 3 GiB of 8 GiB memory, 3 of 50 tasks"
+
+
+@pytest.mark.parametrize("text", ["", "cpu", "cpu=", "disk=1G", "tasks=1,tasks=2", "tasks=-1", "tasks=1.5", "cpu=nan"])
+def test_malformed_quota_is_refused(text):
+    with pytest.raises(ValueError):
+        parse_quota(text)
+
+
+def test_quota_is_kept_replaced_and_removed():
+    def write(person, **fields):
+        return written((person,), WritePerson("anna", is_new=False, **fields), NOW, "m1")
+
+    anna = write(ANNA, quota=Quota(tasks=0))
+    assert write(anna, has_power=True).quota == Quota(tasks=0)
+    assert write(anna, quota=parse_quota("none")).quota is None
+    assert write(anna, access=Access.ADMIN, stacks=()).quota is None
+    for person, quota in ((Person("anna"), Quota(tasks=1)), (ANNA, Quota(tasks=-1))):
+        with pytest.raises(SwarmError, match="quota"):
+            write(person, quota=quota)
+
+
+def test_overlapping_stacks_cause_a_warning():
+    cluster = Cluster()
+    cluster.deploy(ADMIN, build("blog_old_web", service={"labels": {STACK_LABEL: "blog_old"}}))
+
+    def warn(stack):
+        return [*describe_overlaps(cluster.store, Person("bob", Access.DEPLOYER, (stack,)), (stack,))]
+
+    assert warn("shop_blog") == ["stack shop_blog is part of stack shop of anna, whose deployers may change it too"]
+    assert warn("blog") == ["stack blog includes stack blog_old, so bob may change that too"]
+    assert warn("shop") == warn("shopping") == []
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("grace_s", [10, 1e7])
+def test_task_that_is_slow_to_stop_keeps_its_share(is_removed, grace_s):
+    cluster = with_quota("tasks=1")
+    cluster.deploy(DEPLOYER, build(stop_grace_s=grace_s))
+    id = cluster.store.service_named("shop_web").id
+    task = cluster.task(id, 1)
+    cluster.status(task, TaskState.RUNNING)
+    if is_removed:
+        cluster.apply((Delete(Kind.SERVICE, id),))
+    else:
+        cluster.deploy(DEPLOYER, build(stop_grace_s=grace_s, service={"mode": Replicated(0)}))
+        cluster.apply((Advance(task, desired=TaskState.REMOVE),))
+    if grace_s > 60:
+        with pytest.raises(SwarmError, match="2 tasks"):
+            cluster.deploy(DEPLOYER, build())
+        cluster.status(task, TaskState.SHUTDOWN)
+    cluster.deploy(DEPLOYER, build())
+
+
+@pytest.mark.parametrize("overlap", [Overlap.SKIP, Overlap.ALLOW])
+def test_running_tasks_of_a_job_count_after_its_concurrency_is_lowered(overlap):
+    cluster = with_quota("tasks=4")
+    job = limit("shop_job", mode=ReplicatedJob(4, 4), schedule=Schedule("@daily", overlap=overlap))
+    cluster.deploy(ADMIN, job)
+    id = cluster.store.service_named("shop_job").id
+    tasks = [cluster.task(id, slot, job_iteration=0, desired=TaskState.COMPLETE) for slot in range(4)]
+    for task in tasks:
+        cluster.status(task, TaskState.RUNNING)
+    cluster.deploy(DEPLOYER, evolve(job, mode=ReplicatedJob(1, 4), schedule=Schedule("@daily")))
+    with pytest.raises(SwarmError, match="7 tasks"):
+        cluster.deploy(DEPLOYER, limit(replicas=3))
+    for task in tasks:
+        cluster.status(task, TaskState.COMPLETE)
+    cluster.deploy(DEPLOYER, limit(replicas=3))
