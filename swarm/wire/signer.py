@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import TypeAlias, TypeVar
-from urllib.parse import urlsplit
 
 from swarm.ca import cfssl
 from swarm.ca.certificates import Authority, CertificateError
@@ -12,7 +11,6 @@ from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
-from swarm.model.quote import quoted
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.https import HttpsError, post
 
@@ -20,29 +18,6 @@ T = TypeVar("T")
 
 Ask: TypeAlias = Callable[[str, bytes, bytes], Awaitable[bytes]]
 """Posts a document to a URL, whose server has a certificate signed by the given root. Raises `HttpsError`."""
-
-SIGNERS_MAX = 3
-"""External CAs. They are asked one after the other, and a node that joins waits 15 s."""
-URL_LENGTH_MAX = 1000
-
-
-def check_urls(urls: Sequence[str]) -> None:
-    """Raise INVALID for what cannot be the URLs of external CAs."""
-    if len(urls) > SIGNERS_MAX:
-        raise SwarmError(ErrorCode.INVALID, f"--external-ca may be given {SIGNERS_MAX} times, not {len(urls)}")
-    for url in urls:
-        _check_url(url)
-
-
-def _check_url(url: str) -> None:
-    try:
-        parts = urlsplit(url)
-        is_usable = parts.scheme == "https" and parts.hostname and (parts.port or 443) and url.isascii()
-        (parts.hostname or "").encode("idna")  # fails for what cannot be looked up, such as ca..example
-    except ValueError:
-        is_usable = False
-    if not is_usable or len(url) > URL_LENGTH_MAX or not url.isprintable() or " " in url:
-        raise SwarmError(ErrorCode.INVALID, f"--external-ca: {quoted(url[:80])} is not a URL that begins with https://")
 
 
 def asks_as(credentials: Callable[[], Credentials]) -> Ask:

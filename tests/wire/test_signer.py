@@ -18,9 +18,10 @@ from swarm.ca.identity import PeerRole
 from swarm.ca.roots import cross_sign
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.objects import Cluster, JoinTokens, RootRotation
+from swarm.model.rules.external_ca import SIGNERS_MAX, URL_LENGTH_MAX, check_urls
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.https import HttpsError
-from swarm.wire.signer import SIGNERS_MAX, URL_LENGTH_MAX, asks_as, check_urls, issue
+from swarm.wire.signer import asks_as, issue
 from tests.ca.outside import answered, leaf, served, signed
 
 NOW = Instant(time.time())  # OpenSSL reads the machine's clock

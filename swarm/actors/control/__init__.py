@@ -1,5 +1,5 @@
-"""Answers operators.
+"""The actors that answer operators' requests.
 
-`api.py`, `secrets/api.py` and the `*_api.py` of `cluster` receive their requests, `requests.py` runs them, and pure
-functions decide, in one folder per subject.
+`api.py`, `secrets/api.py` and the `*_api.py` modules receive the requests, and `requests.py` runs each as a read or a write.
+The pure functions in `plan/requests` decide what a request changes.
 """

@@ -29,6 +29,7 @@ from swarm.actors.control.streams.overview import follow_cluster
 from swarm.actors.control.streams.progress import follow_service
 from swarm.actors.control.volumes_api import VolumesApi
 from swarm.actors.unshown import shown
+from swarm.executors import template
 from swarm.model.changes import Create, Group, Update
 from swarm.model.hidden import HIDDEN_LOGIN, SAME_LOGIN, get_login, replace_login
 from swarm.model.ids import NodeId, ServiceId
@@ -72,7 +73,7 @@ def accepted(view: StoreView, asked: ServiceSpec, former: Service | None = None)
     Commands, Compose files, Docker's API and imports all pass here, each with spellings of its own.
     """
     settled = with_driver_volumes(view, with_modes(view, asked, former))
-    warnings = writes.check_spec(view, settled, None if former is None else former.spec)
+    warnings = writes.check_spec(view, settled, None if former is None else former.spec, check_templates=template.check)
     spec, more = with_endpoint_mode(view, network_requests.with_networks(view, with_versions(view, settled)))
     spec = with_ports(view, spec, None if former is None else former.id)
     return spec if former is None else as_stored(spec, former.spec), warnings + more
@@ -296,7 +297,7 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
     def list_networks(
         self, request: networks_api.ListNetworks, turn: Turn[tuple[networks_api.NetworkView, ...]]
     ) -> None:
-        self._read(turn, request.stale, network_requests.network_views)
+        self._read(turn, request.stale, lambda view: network_requests.network_views(view, shown))
 
     @on(networks_api.InspectNetwork)
     def inspect_network(self, request: networks_api.InspectNetwork, turn: Turn[networks_api.NetworkDetails]) -> None:

@@ -1,4 +1,4 @@
-"""Answers operators' requests about nodes, as a part of the actor `control`. `node_requests.py` decides."""
+"""Answers operators' requests about nodes, as a part of the actor `control`. `plan/requests/nodes.py` decides."""
 
 from __future__ import annotations
 

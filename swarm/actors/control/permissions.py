@@ -1,8 +1,8 @@
 """The rule for each message that a user may send. Pure.
 
 The router calls `permit` before a user's message reaches an actor, on the manager that answers it. A message without a
-rule is for admins. The fields of a deployer's request go through the same allow-list as specs do. `authorization.py`
-checks the resulting revisions, and `replies.py` filters the reply.
+rule is for admins. The fields of a deployer's request go through the same allow-list as specs do.
+`plan/requests/authorization.py` checks the resulting revisions, and `replies.py` filters the reply.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from swarm.model.access.verdicts import (
     require_own_names,
     require_privilege,
 )
-from swarm.model.people import Access, Person, owns
-from swarm.model.quote import brief, quoted
+from swarm.model.people import Access, Person
+from swarm.model.quote import brief
 from swarm.model.rules.limits import length_problems
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import FileKind
@@ -43,7 +43,7 @@ from swarm.plan.access.requirements import (
 )
 from swarm.plan.access.revisions import find_root_access
 from swarm.plan.requests.lookup import find_service, find_task
-from swarm.plan.requests.refusals import refuse_requirements
+from swarm.plan.requests.refusals import LOGGED_OUT, refuse_requirements, require_own
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     control,
@@ -69,12 +69,6 @@ from swarm.wire.messages.people import RenewLogin, WhoAmI
 
 Check: TypeAlias = Callable[[StoreView, Person, Any], None]
 """Raises DENIED for what does not belong to a deployer."""
-
-
-LOGGED_OUT = (
-    "this login no longer counts, because an admin ended it or the cluster was restored; "
-    "`swarm user invite NAME` on a manager prints what logs in again"
-)
 
 
 @frozen
@@ -149,10 +143,6 @@ REQUESTS = AllowList({
 
 
 # --- the objects that requests name ------------------------------------------------------------------------------------
-def require_own(person: Person, name: str, action: str = "change") -> None:
-    """Raise DENIED unless the name belongs to the user's stacks."""
-    if not owns(person, name):
-        refuse_requirements(person, [Requirement("NAME", quoted(name), name=name)], action)
 
 
 def _check_service_owner(view: StoreView, person: Person, message: Any) -> None:

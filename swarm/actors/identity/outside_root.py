@@ -14,10 +14,11 @@ from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import ClusterId, NodeId
 from swarm.model.objects import Cluster
+from swarm.model.rules.external_ca import check_urls
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.state_dir import StateDir
-from swarm.wire.signer import Ask, check_urls, issue
+from swarm.wire.signer import Ask, issue
 from swarm.wire.websocket.handshake_check import find_handshake_error
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from attrs import define, field
 
 from swarm.model.changes import Group, GroupResult
+from swarm.model.codec.changes import ENTRY_BYTES_MAX as ENTRY_BYTES_MAX
 from swarm.model.codec.changes import encode_groups
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Later
@@ -19,9 +20,6 @@ from swarm.runtime.turn import Later
 ENTRY_CHANGES = 250
 """Changes in one entry. Encoding them takes half a millisecond and applying them 1 ms, however large the planner's batch
 is."""
-ENTRY_BYTES_MAX = 3 << 19
-"""1.5 MiB, the most that one entry may hold and a single group may need. Every member holds many entries in memory, and
-one entry must not keep a link busy for long."""
 LIFE_BYTES = 8
 NUMBER_BYTES = LIFE_BYTES + 8
 """Size of an entry's number: random bytes for this run of the store, then a counter."""

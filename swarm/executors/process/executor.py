@@ -29,6 +29,7 @@ from swarm.executors.process.tending import tend
 from swarm.executors.process.witness import Witness
 from swarm.executors.template import expand_workload
 from swarm.model.ids import NodeId, TaskId, is_id
+from swarm.model.process_limits import LIMIT_PLUGIN
 from swarm.model.specs import HealthCheck, NodeDescription, Platform, ProcessSpec
 from swarm.ports import probes, threads
 from swarm.ports.probes import Probe
@@ -44,8 +45,6 @@ exceed its size limit."""
 ENDED_CHECK_PERIODS = 60
 """How often to look for tasks that ended unnoticed, in visits. It costs more than checking a size."""
 TASKS_PER_BREATH = 64
-LIMIT_PLUGIN = "limit"
-"""The plugin type for the limits that a node enforces on processes, as in (`limit`, `process/cpu`)."""
 
 
 NODE_ID_VARIABLE = "SWARM_NODE_ID"

@@ -27,6 +27,9 @@ from swarm.model.driver_volumes import DriverVolume
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 
 FORMAT = 1
+ENTRY_BYTES_MAX = 3 << 19
+"""1.5 MiB, the most that one entry may hold and a single group may need. Every member holds many entries in memory, and
+one entry must not keep a link busy for long."""
 COLUMNS_MIN = 8
 """From this number of rows on, columns are smaller than rows and faster to read (measured for tasks and assignments).
 """

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.control.permissions import LOGGED_OUT, require_own
 from swarm.model.changes import Change, Create, Delete, Group, Kind, Update
 from swarm.model.copies import CopyRule
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import ClusterFile, Revision, Service, Volume, name_key
 from swarm.model.people import MARK, Access, Person, owns
@@ -24,9 +24,8 @@ from swarm.plan.access.volumes import find_linked_foreign_volume, find_newly_rep
 from swarm.plan.quotas import describe_excess, find_unstated_resources
 from swarm.plan.requests.in_use import present_users
 from swarm.plan.requests.lookup import find_service
-from swarm.plan.requests.refusals import refuse_requirements
+from swarm.plan.requests.refusals import LOGGED_OUT, refuse_requirements, require_own
 from swarm.plan.requests.transactions import older_managers
-from swarm.runtime.errors import ErrorCode, SwarmError
 
 
 def find_author(view: StoreView, author: NodeId) -> Person | None:

@@ -9,6 +9,7 @@ from attrs import evolve
 
 from swarm.model.changes import Change, Create, Delete, Group, Kind, Update
 from swarm.model.driver_volumes import DriverVolume
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Ids, Instant
 from swarm.model.mounts import driver_volumes, group_of
 from swarm.model.objects import Home, Volume
@@ -21,8 +22,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.drivers.groups import has_slot
 from swarm.plan.drivers.place import volume_text
 from swarm.plan.requests.in_use import possible_users
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.volumes import VolumeView
+from swarm.plan.requests.views import VolumeView
 
 _DRIVER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
 _SECRET_WORDS = ("password", "secret", "token")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.addresses.subnets import virtual_max
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Network, Service
 from swarm.model.specs import ServiceSpec
@@ -13,7 +14,6 @@ from swarm.model.store.view import StoreView
 from swarm.model.versions import ENDPOINT_MODE
 from swarm.plan.networks.virtual import with_numbers, without_number
 from swarm.plan.requests.transactions import older_managers
-from swarm.runtime.errors import ErrorCode, SwarmError
 
 
 def with_endpoint_mode(view: StoreView, spec: ServiceSpec) -> tuple[ServiceSpec, tuple[str, ...]]:

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.objects import Revision, Service
 from swarm.model.specs import TaskSpec
 from swarm.model.store.view import StoreView
-from swarm.runtime.errors import ErrorCode, SwarmError
 
 
 def present_users(view: StoreView, revisions: Iterable[Revision], uses: Callable[[TaskSpec], bool]) -> list[Service]:

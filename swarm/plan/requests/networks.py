@@ -12,8 +12,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 
 from attrs import evolve
 
-from swarm.actors.unshown import shown
 from swarm.model.addresses import networks_ipv6
+from swarm.model.addresses.host_port import split_address
 from swarm.model.addresses.mesh import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import (
     CHOSEN_PREFIX,
@@ -33,6 +33,7 @@ from swarm.model.addresses.subnets import (
     subnet_problem,
 )
 from swarm.model.changes import Delete, Group, Kind
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ClusterId, Instant
 from swarm.model.objects import Network, Service, Task, TaskAddress, network_key
 from swarm.model.quote import quoted
@@ -46,10 +47,9 @@ from swarm.model.versions import ATTACHABLE_NETWORKS, SMALL_NETWORKS
 from swarm.plan.networks.directory import is_attached, is_found
 from swarm.plan.networks.virtual import virtual_address_on
 from swarm.plan.requests.in_use import needed, possible_users, present_users, refuse_if
+from swarm.plan.requests.parameters import CreateNetwork, ListGuard
 from swarm.plan.requests.transactions import older_managers
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.addresses import split_address
-from swarm.wire.messages.networks import CreateNetwork, NetworkDetails, NetworkNode, NetworkService, NetworkView
+from swarm.plan.requests.views import NetworkDetails, NetworkNode, NetworkService, NetworkView
 
 RESERVED = frozenset({*map(str, NetworkMode), "bridge", "none"})
 """Names that have a meaning of their own in `--network`."""
@@ -272,7 +272,7 @@ def find_network(view: StoreView, name: str) -> Network:
     return network
 
 
-def network_views(view: StoreView) -> tuple[NetworkView, ...]:
+def network_views(view: StoreView, shown: ListGuard) -> tuple[NetworkView, ...]:
     """All networks, in order of creation."""
     everywhere = _encryption(view) if view.networks.all() else ""
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from attrs import evolve
 
 from swarm.model.changes import Group, Update
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Node, Task
 from swarm.model.specs import NodeSpec
@@ -20,7 +21,6 @@ from swarm.plan.requests.lookup import find_node, the_cluster
 from swarm.plan.requests.transactions import out_of_date
 from swarm.plan.volumes.failover import given_up, only_on
 from swarm.plan.wording import listed
-from swarm.runtime.errors import ErrorCode, SwarmError
 
 
 def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -> Group:

@@ -10,9 +10,11 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
+from swarm.model.addresses.host_port import split_address
 from swarm.model.addresses.mesh import MESH_PLUGIN, PUBLISHED_FIRST, PUBLISHED_LAST, TUNNEL_PORTS
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.addresses.tunnels import ECHO_PORT
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.published import mesh_ports, node_ports, with_known
@@ -21,8 +23,6 @@ from swarm.model.specs import Port, ServiceSpec
 from swarm.model.states import Availability, NodeState, Protocol, PublishMode, Role
 from swarm.model.store.view import StoreView
 from swarm.model.versions import PORTS_ON_EVERY_NODE
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.addresses import split_address
 
 UNSERVED_SHOWN = 10
 """Nodes that are named; more are only counted."""

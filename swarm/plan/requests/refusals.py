@@ -5,10 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.model.access.privileges import Requirement
-from swarm.model.people import Person
-from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.people import Person, owns
+from swarm.model.quote import quoted
 
 REFUSALS_SHOWN = 5
+LOGGED_OUT = (
+    "this login no longer counts, because an admin ended it or the cluster was restored; "
+    "`swarm user invite NAME` on a manager prints what logs in again"
+)
+
+
+def require_own(person: Person, name: str, action: str = "change") -> None:
+    """Raise DENIED unless the name belongs to the user's stacks."""
+    if not owns(person, name):
+        refuse_requirements(person, [Requirement("NAME", quoted(name), name=name)], action)
 
 
 def refuse_requirements(person: Person, unmet: Sequence[Requirement], action: str = "use", service: str = "") -> None:

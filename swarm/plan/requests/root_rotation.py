@@ -7,13 +7,14 @@ from heapq import nsmallest
 from attrs import evolve, field, frozen
 
 from swarm.ca.certificates import KEY_RANDOM_BYTES, CertificateError, create_root, new_key, normalise_bundle
-from swarm.ca.credentials import Credentials
 from swarm.ca.roots import check_new_root, cross_sign, root_fingerprint, root_key_hash, root_validity
 from swarm.ca.signing import SERIAL_RANDOM_BYTES
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token
 from swarm.model.changes import Group, Update
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant
 from swarm.model.objects import Cluster, JoinTokens, Node, RootRotation
+from swarm.model.rules.external_ca import check_urls
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
@@ -21,11 +22,8 @@ from swarm.model.versions import ROOT_ROTATION
 from swarm.plan.logins import require_invitation
 from swarm.plan.nodes.root import given_up_at, has_moved
 from swarm.plan.requests.lookup import the_cluster
-from swarm.ports.entropy import Entropy
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.roots import RootView, RotateRoot, RotationView, WaitingFor
-from swarm.wire.signer import check_urls
-from swarm.wire.websocket.handshake_check import find_handshake_error
+from swarm.plan.requests.parameters import Entropy, RotateRoot
+from swarm.plan.requests.views import RootView, RotationView, WaitingFor
 
 GRACE_S_MIN = 60.0
 """Seconds: a node whose daemon restarts must not lose its place in the cluster."""
@@ -79,19 +77,6 @@ def wanted_root(view: StoreView, request: RotateRoot, now: Instant, entropy: Ent
 def unusable(error: CertificateError | str) -> SwarmError:
     """The error for a root that cannot be used."""
     return SwarmError(ErrorCode.INVALID, f"this certificate cannot become the cluster's root: {error}")
-
-
-def check_trial(mine: Credentials, trial: Credentials, cross: bytes, present: bytes) -> None:
-    """Raise INVALID if nodes would refuse each other once they have certificates like the one on trial.
-
-    `mine` are credentials of today. Nodes trust the present root first, then both, then the new one alone.
-    """
-    both = present if trial.root_pem == present else present + trial.root_pem
-    moved = Credentials(trial.certificate_pem + cross, trial.key_pem, both)
-    done = evolve(moved, root_pem=trial.root_pem)
-    for one, other in ((mine, moved), (evolve(mine, root_pem=both), moved), (done, done)):
-        if why := find_handshake_error(one, other):
-            raise unusable(f"nodes would refuse what it signs: {why}")
 
 
 def is_present(cluster: Cluster, wanted: NewRoot) -> bool:

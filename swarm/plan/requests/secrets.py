@@ -11,10 +11,9 @@ from functools import partial
 
 from attrs import evolve
 
-from swarm.actors.store.proposals import ENTRY_BYTES_MAX
-from swarm.actors.unshown import shown
 from swarm.model.changes import Create, Delete, Group, Kind, Update
-from swarm.model.codec.changes import encode_groups
+from swarm.model.codec.changes import ENTRY_BYTES_MAX, encode_groups
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import ClusterFile, Service, name_key
 from swarm.model.quote import quoted
@@ -25,9 +24,9 @@ from swarm.model.specs import NEWEST, FileUse, ServiceSpec
 from swarm.model.states import HALTED, UNDER_WAY, FileKind, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.requests.in_use import needed, possible_users, present_users, refuse_if
+from swarm.plan.requests.parameters import CreateFile, ListGuard, UpdateFile
+from swarm.plan.requests.views import ConfigContent, FileUser, FileView, FileWritten
 from swarm.plan.services.revise import is_job, revise
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.secrets import ConfigContent, CreateFile, FileUser, FileView, FileWritten, UpdateFile
 
 
 # --- changing them -------------------------------------------------------------------------------------------------
@@ -297,7 +296,7 @@ def describe_files(view: StoreView, kind: FileKind, names: Iterable[str]) -> tup
     return tuple([file_view(view, kind, name) for name in distinct])
 
 
-def file_views(view: StoreView, kind: FileKind) -> tuple[FileView, ...]:
+def file_views(view: StoreView, kind: FileKind, shown: ListGuard) -> tuple[FileView, ...]:
     """All files of a kind, in order of creation."""
     newest = {name_key(kind, file.name): file for file in view.files.all() if file.kind is kind}
     return tuple(

@@ -6,18 +6,18 @@ the client saw. So when two clients change the same object, the second is refuse
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import TypeAlias
 
 from attrs import evolve
 
-from swarm.executors import template
-from swarm.executors.process.executor import KIND as PROCESS
-from swarm.executors.process.executor import LIMIT_PLUGIN
 from swarm.model.addresses.mesh import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Create, Delete, Group, Kind
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Ids, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
+from swarm.model.process_limits import LIMIT_PLUGIN, PROCESS, list_cgroup_controllers
 from swarm.model.published import mesh_ports, node_ports
 from swarm.model.quote import quoted
 from swarm.model.rules.limits import length_problems
@@ -46,8 +46,9 @@ from swarm.plan.services.automatic_failover import (
 )
 from swarm.plan.services.revise import as_scaled_since, is_job, next_revision, revise
 from swarm.plan.volumes.scaling import scale_up_warnings
-from swarm.ports.system.cgroups import GroupLimits
-from swarm.runtime.errors import ErrorCode, SwarmError
+
+TemplateCheck: TypeAlias = Callable[[ServiceSpec, ServiceSpec | None], None]
+"""Raises `ValueError` for an invalid placeholder in a spec. It is `executors.template.check`, which `plan` cannot import."""
 
 MESSAGE_MAX = 200
 """Characters that an author says about a change."""
@@ -55,7 +56,9 @@ CYCLE_NAMES_MAX = 12
 """The maximum number of services that an error about a dependency cycle lists."""
 
 
-def check_spec(view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = None) -> tuple[str, ...]:
+def check_spec(
+    view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = None, *, check_templates: TemplateCheck
+) -> tuple[str, ...]:
     """Warnings about a spec for the operator. INVALID lists everything that is wrong with it.
 
     What was wrong with the `former` spec already, which an earlier version let in, does not keep the service from being
@@ -65,7 +68,7 @@ def check_spec(view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = 
         raise SwarmError(ErrorCode.INVALID, "; ".join(too_long))
     wrong = problems(spec, former)
     try:
-        template.check(spec, former)
+        check_templates(spec, former)
     except ValueError as error:
         wrong.append(str(error))
     if wrong:
@@ -131,8 +134,8 @@ def _warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
         why = _why_nowhere(view, MESH_PLUGIN) or "this needs nftables and iproute2 on a Linux node that runs as root"
         return [f"no node can serve ports of every node now; the tasks wait until one can: {why}; or add mode=host"]
     resources = spec.task.resources
-    limits = GroupLimits(resources.limits.nano_cpus, resources.limits.memory_bytes, resources.pids_limit)
-    missing = [name for name in limits.wanted if kind == PROCESS and not _is_enforced(view, name)]
+    limits = list_cgroup_controllers(resources.limits.nano_cpus, resources.limits.memory_bytes, resources.pids_limit)
+    missing = [name for name in limits if kind == PROCESS and not _is_enforced(view, name)]
     if missing:
         return [
             f"no node can enforce these limits on a whole task now: {', '.join(missing)}; this needs a node that runs as "

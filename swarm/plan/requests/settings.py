@@ -9,6 +9,7 @@ from attrs import evolve
 
 from swarm.ca.unlock_key import UNLOCK_KEY_BYTES, unlock_key_text
 from swarm.model.changes import Group, Update
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, JoinTokens, ManagerLock
 from swarm.model.rules.validate import settings_problems
@@ -17,11 +18,10 @@ from swarm.model.states import Role
 from swarm.model.store.view import StoreView
 from swarm.model.versions import LOCKED_MANAGERS
 from swarm.plan.requests.lookup import the_cluster
+from swarm.plan.requests.parameters import Entropy
 from swarm.plan.requests.published_ports import check_data_path
 from swarm.plan.requests.transactions import older_managers, out_of_date
-from swarm.ports.entropy import Entropy
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.locks import UnlockKeyView
+from swarm.plan.requests.views import UnlockKeyView
 
 
 def rotate_token(view: StoreView, role: Role, fresh: str) -> Group:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from swarm.model.changes import Change, Delete, Group, GroupRefusal, RefusalCode, Update
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node
 from swarm.model.specs import FIRST_VERSION
@@ -14,7 +15,6 @@ from swarm.model.states import Role
 from swarm.model.store.node_names import author_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import group_version
-from swarm.runtime.errors import ErrorCode, SwarmError
 
 
 def older_managers(view: StoreView, version: int) -> list[str]:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from attrs import evolve
 
 from swarm.model.changes import Advance, Change, Group, Update
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Ids, Instant, NodeId
 from swarm.model.objects import Home, Node, Volume
 from swarm.model.quote import quoted
@@ -22,6 +23,8 @@ from swarm.model.versions import VOLUME_GENERATIONS
 from swarm.model.volume_markers import Directory, DirectoryRole, Promotion, PromotionSource
 from swarm.model.volumes import Deletion
 from swarm.plan.requests.lookup import find_node
+from swarm.plan.requests.parameters import PromoteDirectory, PruneDirectories
+from swarm.plan.requests.views import DirectoryView
 from swarm.plan.volumes.directories import (
     Relation,
     classify_directory,
@@ -40,8 +43,6 @@ from swarm.plan.volumes.promotion import derive_from_choice, replace_homes
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep
 from swarm.plan.volumes.readiness import advise_promotion, find_problem
 from swarm.plan.volumes.users import active_tasks, unfinished_tasks
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.volumes import DirectoryView, PromoteDirectory, PruneDirectories
 
 
 def describe_directories(view: StoreView, volume: Volume) -> tuple[DirectoryView, ...]:

@@ -9,6 +9,7 @@ from attrs import evolve
 
 from swarm.model.changes import Change, Group, Update
 from swarm.model.copies import COPIES_MAX, EVERY_S_MIN, CopyRule, OnLoss
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Ids, Instant
 from swarm.model.mounts import local_volumes, owned_volumes, volume_names
 from swarm.model.objects import Home, Revision, Volume
@@ -21,6 +22,8 @@ from swarm.model.store.view import StoreView
 from swarm.plan.requests.csi_volumes import driver_volume_view, removal
 from swarm.plan.requests.in_use import possible_users
 from swarm.plan.requests.lookup import find_node
+from swarm.plan.requests.parameters import SetCopies
+from swarm.plan.requests.views import VolumeView
 from swarm.plan.volumes.directories import node_of, store_volume
 from swarm.plan.volumes.explain import find_departure_problem
 from swarm.plan.volumes.failover import fail_over_to
@@ -29,8 +32,6 @@ from swarm.plan.volumes.migration import cancel_move, check_source, find_colocat
 from swarm.plan.volumes.readiness import Problem, find_problem
 from swarm.plan.volumes.replication import rule_of, trouble
 from swarm.plan.volumes.targets import MoveTargets
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.volumes import SetCopies, VolumeView
 
 UNKNOWN_ID = "-"
 """`Volume.removed_id` of a volume that had no generation when it was removed."""

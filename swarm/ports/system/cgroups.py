@@ -21,6 +21,7 @@ from itertools import takewhile
 
 from attrs import evolve, frozen
 
+from swarm.model.process_limits import list_cgroup_controllers
 from swarm.ports.storage import disk
 
 MOUNT_TABLE = "/proc/self/mountinfo"
@@ -58,8 +59,7 @@ class GroupLimits:
     @property
     def wanted(self) -> tuple[str, ...]:
         """The controllers that these limits need."""
-        amounts = {"cpu": self.nano_cpus, "memory": self.memory_bytes, "pids": self.pids}
-        return tuple(name for name, amount in amounts.items() if amount > 0)
+        return list_cgroup_controllers(self.nano_cpus, self.memory_bytes, self.pids)
 
 
 @frozen

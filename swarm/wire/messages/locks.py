@@ -4,15 +4,9 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+from swarm.plan.requests.views import UnlockKeyView as UnlockKeyView
 from swarm.runtime.message import Request
 from swarm.wire.registry import LOCAL_ONLY, OPERATORS, At, wire_message
-
-
-@frozen
-class UnlockKeyView:
-    """The unlock key as text; empty if managers are not locked."""
-
-    key: str = field(repr=False)
 
 
 @wire_message("control.unlock_key", to="control", at=At.LEADER, roles=OPERATORS)

@@ -10,6 +10,10 @@ from attrs import asdict, field, frozen
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.objects import Network
 from swarm.model.specs import Labels
+from swarm.plan.requests.views import NetworkDetails as NetworkDetails
+from swarm.plan.requests.views import NetworkNode as NetworkNode
+from swarm.plan.requests.views import NetworkService as NetworkService
+from swarm.plan.requests.views import NetworkView as NetworkView
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
 
@@ -20,52 +24,6 @@ class NetworkCreated:
 
     network: Network
     warnings: tuple[str, ...] = ()
-
-
-@frozen
-class NetworkView:
-    """A network, and the names of the services that use it, sorted."""
-
-    network: Network
-    services: tuple[str, ...] = ()
-    encryption: str = ""
-    """`encrypted`, `no`, or which nodes cannot. Empty while no node can be on networks, and from older managers."""
-
-
-@frozen
-class NetworkService:
-    """A service on a network: its names and address there, and the addresses of its running tasks."""
-
-    name: str
-    aliases: tuple[str, ...] = ()
-    addresses: tuple[str, ...] = ()
-    """By slot."""
-    address: str = ""
-    """Its virtual address; empty when its names lead to the tasks' addresses."""
-    addresses_ipv6: tuple[str, ...] = ()
-    address_ipv6: str = ""
-    """The same of IPv6; empty on a network without."""
-
-
-@frozen
-class NetworkNode:
-    """A node with tasks on a network, and the node's range of addresses."""
-
-    name: str
-    range: str
-    tasks: int
-    range_ipv6: str = ""
-
-
-@frozen
-class NetworkDetails:
-    """A network with its services and nodes, both sorted by name."""
-
-    network: Network
-    services: tuple[NetworkService, ...] = ()
-    nodes: tuple[NetworkNode, ...] = ()
-    encryption: str = ""
-    """See `NetworkView`."""
 
 
 @wire_message("networks.create", to="control", at=At.LEADER, roles=OPERATORS)

@@ -4,55 +4,14 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.ids import Instant, NodeId
-from swarm.model.states import NodeState
+from swarm.plan.requests.views import RootView as RootView
+from swarm.plan.requests.views import RotationView as RotationView
+from swarm.plan.requests.views import WaitingFor as WaitingFor
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import OPERATORS, At, wire_message
 
 GRACE_S = 86400.0
 """Seconds for which absent nodes keep the old root, unless the operator says otherwise."""
-
-
-@frozen
-class WaitingFor:
-    """A node that has no certificate of the new root yet."""
-
-    node_id: NodeId
-    name: str
-    state: NodeState
-    until: Instant
-    """When the old root is dropped without it. Meaningless while the node is ready: it is waited for then."""
-
-
-@frozen
-class RotationView:
-    """The progress of the root's replacement."""
-
-    certificate: bytes
-    """PEM of the new root."""
-    fingerprint: str
-    started_at: Instant
-    nodes: int
-    moved: int
-    """Nodes with a certificate of the new root."""
-    waiting_for: tuple[WaitingFor, ...] = ()
-    """The first of the others: those that are ready, then those that are away."""
-    signers: tuple[str, ...] = ()
-
-
-@frozen
-class RootView:
-    """The cluster's root certificate."""
-
-    certificate: bytes
-    """PEM."""
-    fingerprint: str
-    """SHA-256 of the certificate, as `openssl x509 -fingerprint -sha256` prints it."""
-    valid_from: Instant
-    expires_at: Instant
-    rotation: RotationView | None = None
-    signers: tuple[str, ...] = ()
-    """URLs of external CAs that sign certificates. Empty if the managers have the key."""
 
 
 @wire_message("root.get", to="roots", at=At.LEADER, roles=OPERATORS)

@@ -8,57 +8,15 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.ids import FileNumber, Instant
-from swarm.model.objects import Service
+from swarm.model.ids import FileNumber
 from swarm.model.specs import NEWEST, Labels
 from swarm.model.states import FileKind
+from swarm.plan.requests.views import ConfigContent as ConfigContent
+from swarm.plan.requests.views import FileUser as FileUser
+from swarm.plan.requests.views import FileView as FileView
+from swarm.plan.requests.views import FileWritten as FileWritten
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
-
-
-@frozen
-class FileUser:
-    """A service that currently uses a secret or config, and the version that its tasks get."""
-
-    service: str
-    number: FileNumber
-    is_current: bool = True
-    """Whether that version has the same content as the newest; they may still differ in labels."""
-    is_updating: bool = False
-    """An update of the service is in progress or paused: some tasks may still have another version."""
-
-
-@frozen
-class FileView:
-    """A secret or config without its content. Size and labels are the newest version's."""
-
-    kind: FileKind
-    name: str
-    number: FileNumber
-    size_bytes: int
-    labels: Labels = field(factory=dict)
-    created_at: Instant = Instant(0.0)
-    """When the first version was created."""
-    updated_at: Instant = Instant(0.0)
-    """When the newest version was created."""
-    kept: tuple[FileNumber, ...] = ()
-    """All stored versions, ascending."""
-    users: tuple[FileUser, ...] = ()
-    """Sorted by name."""
-    template: str = ""
-    driver: str = ""
-    """See `ClusterFile`."""
-
-
-@frozen
-class FileWritten:
-    """The result of an update."""
-
-    file: FileView
-    is_new: bool = True
-    """False if the newest version already had this content and these labels."""
-    services: tuple[Service, ...] = ()
-    """Services that are being updated, since not all of their tasks have the new version yet."""
 
 
 @wire_message("files.create", to="files", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
@@ -118,14 +76,6 @@ class InspectFile(Request[FileView]):
 
     kind: FileKind
     name: str
-
-
-@frozen
-class ConfigContent:
-    """The content of one version of a config."""
-
-    number: FileNumber
-    data: bytes = field(repr=False)
 
 
 @wire_message("files.read", to="files", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)

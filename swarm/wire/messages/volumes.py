@@ -5,56 +5,10 @@ from __future__ import annotations
 from attrs import frozen
 
 from swarm.model.copies import OnLoss
-from swarm.model.driver_volumes import DriverVolume
-from swarm.model.ids import Instant, NodeId
-from swarm.model.objects import Volume
+from swarm.plan.requests.views import DirectoryView as DirectoryView
+from swarm.plan.requests.views import VolumeView as VolumeView
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
-
-
-@frozen
-class VolumeView:
-    """A volume, its nodes and the services that use it."""
-
-    volume: Volume
-    homes: tuple[str, ...] = ()
-    """The names of the nodes that have its data. `w1 (down)` if a node takes no tasks."""
-    services: tuple[str, ...] = ()
-    move: str = ""
-    """Where its data move, and how far that is: `to w2: copying`. Empty if they stay."""
-    trouble: str = ""
-    """Why no copy is made at present. Empty if all is well, or none is wanted."""
-    made: DriverVolume | None = None
-    """For a volume that a driver makes. `volume` then has its name and its nodes alone, and `homes` says what happens there."""
-    problem: str = ""
-    """Why no task may start with the volume; empty if tasks may."""
-    remedy: str = ""
-    """The operator's remedy for `problem`; empty if waiting is enough."""
-
-
-@frozen
-class DirectoryView:
-    """One directory of a volume, as an operator sees it."""
-
-    id: str
-    """`NODE` for the directory that tasks mount, otherwise `NODE:LOCATION`. Commands take it as an argument."""
-    node_id: NodeId
-    node: str
-    role: str
-    generation: int
-    """0 if it has none."""
-    token: str
-    relation: str
-    """How its data relates to the primary's: `current`, `included` (the primary has all of it), `newer`, `diverged` (it may hold
-    writes that the primary lacks), `separate` (another volume of this name) or `unknown`."""
-    size_bytes: int | None
-    written_at: Instant | None
-    """None, like the size, if it is unknown."""
-    snapshot_at: Instant | None = None
-    volume: str = ""
-    """The engine volume that holds it, if it was set aside."""
-    deletion: str = ""
-    """`pending`, or why the node has refused to delete it. Empty if nobody has asked."""
 
 
 @wire_message("volumes.list", to="control", at=At.LEADER, roles=OPERATORS)

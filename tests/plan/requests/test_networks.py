@@ -7,6 +7,7 @@ from ipaddress import IPv6Network
 import pytest
 from attrs import evolve
 
+from swarm.actors.unshown import shown
 from swarm.model.addresses.mesh import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Advance, Create, Update
@@ -31,7 +32,7 @@ from swarm.plan.requests import services as writes
 from swarm.plan.requests.lookup import find_service
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.networks import CreateNetwork, NetworkNode, NetworkService
-from tests.plan.requests.world import ME, NOW, World, web
+from tests.plan.requests.world import ME, NOW, World, check_spec, web
 
 
 class NetworksWorld(World):
@@ -44,7 +45,7 @@ class NetworksWorld(World):
 
     def using(self, name: str, *uses: NetworkUse) -> ServiceId:
         """Create a service as the API does."""
-        writes.check_spec(self.store, on(name, *uses))
+        check_spec(self.store, on(name, *uses))
         return self.service(network_requests.with_networks(self.store, on(name, *uses)))
 
     def change(self, name: str, *uses: NetworkUse) -> None:
@@ -88,7 +89,7 @@ def test_a_network_says_which_nodes_keep_it_from_being_encrypted(world: Networks
     world.apply((Create(encrypted),))
 
     def shown() -> list[str]:
-        return [view.encryption for view in network_requests.network_views(world.store)]
+        return [view.encryption for view in network_requests.network_views(world.store, shown)]
 
     assert shown() == ["", "encrypted"]
     world.node("w1", description=described("w1", NETWORK_PLUGIN))
@@ -216,13 +217,9 @@ def test_ports_that_nobody_reaches_are_told(world: NetworksWorld) -> None:
     vault, _ = network_requests.new_network(world.store, CreateNetwork("vault", is_internal=True), NOW)
     world.apply((Create(vault),))
     inside, both = on("db", NetworkUse("vault")), on("db", NetworkUse("vault"), NetworkUse("front"))
-    (warning,) = writes.check_spec(world.store, evolve(inside, ports=(Port(80, 80),)))
+    (warning,) = check_spec(world.store, evolve(inside, ports=(Port(80, 80),)))
     assert "its ports are not published: it is on internal networks only (vault)" in warning
-    assert (
-        writes.check_spec(world.store, inside)
-        == writes.check_spec(world.store, evolve(both, ports=(Port(80, 80),)))
-        == ()
-    )
+    assert check_spec(world.store, inside) == check_spec(world.store, evolve(both, ports=(Port(80, 80),))) == ()
 
 
 def test_a_subnet_that_nobody_chose_has_no_address_of_a_node(world: NetworksWorld) -> None:
@@ -332,11 +329,11 @@ def test_whoever_asks_for_a_network_that_no_node_can_have_is_warned(world: Netwo
     description = NodeDescription(executors=("docker",))
     world.node("a", description=description)
     spec = on("db", NetworkUse("backend"))
-    (warning,) = writes.check_spec(world.store, spec)
+    (warning,) = check_spec(world.store, spec)
     assert "no node can put containers on a network now" in warning
-    assert writes.check_spec(world.store, on("db")) == ()
+    assert check_spec(world.store, on("db")) == ()
     world.node("b", description=evolve(description, plugins=(NETWORK_PLUGIN,)))
-    assert writes.check_spec(world.store, spec) == ()
+    assert check_spec(world.store, spec) == ()
 
 
 def test_history_tells_which_networks_changed() -> None:
@@ -360,7 +357,7 @@ def test_what_services_use_stays_and_all_of_them_are_named(world: NetworksWorld)
         "swarm svc update db --network-rm backend; swarm svc update web --network-rm backend; "
         "swarm svc update web --network-rm front",
     )
-    assert len(network_requests.network_views(world.store)) == 3
+    assert len(network_requests.network_views(world.store, shown)) == 3
     assert [network.name for network in world.remove("FREE", "free")] == ["free"]
 
 
@@ -421,7 +418,7 @@ def test_a_network_is_shown_with_where_its_services_are(world: NetworksWorld) ->
         NetworkNode("one", "10.64.1.0/24", 1),
         NetworkNode("two", "10.64.2.0/24", 2),
     )
-    (view,) = network_requests.network_views(world.store)
+    (view,) = network_requests.network_views(world.store, shown)
     assert (view.network, view.services) == (network, ("db", "web"))
 
 

@@ -9,6 +9,7 @@ from attrs import evolve
 
 from swarm.actors.dispatcher.permitted import file_for
 from swarm.actors.store.proposals import ENTRY_BYTES_MAX
+from swarm.actors.unshown import shown
 from swarm.model.changes import Create, Delete, Group, Kind, Update
 from swarm.model.driver_volumes import DriverVolume
 from swarm.model.ids import FileNumber, Instant, RevisionNumber
@@ -34,7 +35,7 @@ from swarm.plan.requests.lookup import find_node, find_service
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import GetFile
 from swarm.wire.messages.secrets import CreateFile, FileUser, UpdateFile
-from tests.plan.requests.world import ME, NOW, World, web
+from tests.plan.requests.world import ME, NOW, World, check_spec, web
 from tests.plan.world import preview
 
 SECRET, CONFIG = FileKind.SECRET, FileKind.CONFIG
@@ -56,7 +57,7 @@ class FilesWorld(World):
     def using(self, spec: ServiceSpec, *uses: FileUse) -> None:
         """Create a service as the API does."""
         asked = evolve(spec, task=evolve(spec.task, files=uses or (FileUse(SECRET, "key"),)))
-        writes.check_spec(self.store, asked)
+        check_spec(self.store, asked)
         self.service(secret_requests.with_versions(self.store, asked))
 
     def change(self, name: str, spec: ServiceSpec) -> None:
@@ -121,8 +122,8 @@ def test_a_first_version_is_shown_without_its_content(world: FilesWorld) -> None
     view = secret_requests.file_view(world.store, SECRET, "KEY")
     assert (view.name, view.number, view.size_bytes, view.labels, view.kept) == ("key", 1, 3, {"zone": "a"}, (1,))
     assert (view.created_at, view.updated_at, view.users) == (NOW, NOW, ())
-    assert secret_requests.file_views(world.store, CONFIG) == ()
-    assert secret_requests.file_views(world.store, SECRET) == (view,)
+    assert secret_requests.file_views(world.store, CONFIG, shown) == ()
+    assert secret_requests.file_views(world.store, SECRET, shown) == (view,)
 
 
 def test_what_goes_in_is_in_no_text_of_the_request() -> None:
@@ -377,7 +378,7 @@ def test_what_services_use_is_kept_and_all_of_them_are_named(world: FilesWorld) 
     )
     assert hint(error) == ways
     world.apply(secret_requests.remove_files(world.store, SECRET, ["free", "Free"]))
-    assert [view.name for view in secret_requests.file_views(world.store, SECRET)] == ["key", "other"]
+    assert [view.name for view in secret_requests.file_views(world.store, SECRET, shown)] == ["key", "other"]
 
 
 def test_what_an_unfinished_update_may_return_to_is_kept(world: FilesWorld) -> None:

@@ -29,7 +29,7 @@ from swarm.model.states import NodeState, UpdateOrder, UpdateState
 from swarm.plan.requests import services as writes
 from swarm.plan.requests.lookup import find_service
 from swarm.runtime.errors import ErrorCode, SwarmError
-from tests.plan.requests.world import ME, NOW, World, web
+from tests.plan.requests.world import ME, NOW, World, check_spec, web
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def test_a_name_that_is_taken_is_refused_with_what_to_do(world: World) -> None:
 def test_everything_wrong_with_a_spec_is_told_at_once(world: World) -> None:
     bad = web(name="-x-", mode=Replicated(-1), task=TaskSpec(ProcessSpec((), env=("=1",))))
     with pytest.raises(SwarmError) as error:
-        writes.check_spec(world.store, bad)
+        check_spec(world.store, bad)
     code, text = refusal(error)
     assert code is ErrorCode.INVALID
     for words in ("-x-", "replicas is -1", "needs a command", "NAME=VALUE"):
@@ -69,14 +69,14 @@ def test_everything_wrong_with_a_spec_is_told_at_once(world: World) -> None:
 
 def test_an_unknown_placeholder_is_refused(world: World) -> None:
     with pytest.raises(SwarmError) as error:
-        writes.check_spec(world.store, web(task=TaskSpec(ProcessSpec(("echo", "{{.Task.Colour}}")))))
+        check_spec(world.store, web(task=TaskSpec(ProcessSpec(("echo", "{{.Task.Colour}}")))))
     assert error.value.code is ErrorCode.INVALID and "Colour" in error.value.text
 
 
 def test_a_runtime_that_no_node_has_is_a_warning_and_not_a_refusal(world: World) -> None:
     world.node("a")
-    assert writes.check_spec(world.store, web()) == ()
-    (warning,) = writes.check_spec(world.store, web(task=TaskSpec(ContainerSpec("nginx"))))
+    assert check_spec(world.store, web()) == ()
+    (warning,) = check_spec(world.store, web(task=TaskSpec(ContainerSpec("nginx"))))
     assert "docker" in warning
 
 
@@ -85,11 +85,11 @@ def test_limits_of_processes_that_no_node_enforces_are_a_warning(world: World) -
     limits = ResourceRequirements(limits=Resources(nano_cpus=10**9, memory_bytes=1 << 30))
     limited = web(task=TaskSpec(ProcessSpec(("sleep", "9")), resources=limits))
     world.node("a")
-    (warning,) = writes.check_spec(world.store, limited)
+    (warning,) = check_spec(world.store, limited)
     assert "whole task now: cpu, memory;" in warning and "root" in warning
     plugins = (("limit", "process/cpu"), ("limit", "process/memory"))
     world.node("b", description=NodeDescription(hostname="b", executors=("process",), plugins=plugins))
-    assert writes.check_spec(world.store, limited) == ()
+    assert check_spec(world.store, limited) == ()
 
 
 def test_an_update_makes_the_next_revision_and_clears_the_update_status(world: World) -> None:
@@ -222,7 +222,7 @@ def test_an_update_that_can_never_begin_is_told_before(
     for name in "ab":
         world.node(name, description=NodeDescription(executors=("process",)), status=NodeStatus(NodeState.READY))
     spec = web(mode=Replicated(replicas), ports=(Port(80, 8080),), update=UpdateConfig(order=order))
-    warnings = writes.check_spec(world.store, spec)
+    warnings = check_spec(world.store, spec)
     assert any("use --update-order stop-first" in warning for warning in warnings) is warned
 
 
@@ -230,10 +230,10 @@ def test_an_update_that_can_never_begin_is_told_before(
 def test_a_circle_is_refused_with_all_its_names_whoever_closes_it(world: World) -> None:
     web_id = world.service(web(name="web", after=(Dependency("app"),)))
     app = web(name="app", after=(Dependency("db"),))
-    assert writes.check_spec(world.store, app)[-1] == "there is no service db yet; the tasks wait until it is there"
+    assert check_spec(world.store, app)[-1] == "there is no service db yet; the tasks wait until it is there"
     world.service(app)
     with pytest.raises(SwarmError) as error:
-        writes.check_spec(world.store, web(name="db", after=(Dependency("Web"),)))
+        check_spec(world.store, web(name="db", after=(Dependency("Web"),)))
     text = "these services would wait for each other for good: db after Web after app after db"
     assert refusal(error) == (ErrorCode.INVALID, text)
     world.service(web(name="db"))
@@ -249,7 +249,7 @@ def test_a_circle_is_refused_with_all_its_names_whoever_closes_it(world: World) 
 
 def test_a_condition_that_nothing_meets_is_told(world: World) -> None:
     world.service(web(name="db"))
-    warnings = writes.check_spec(world.store, web(after=(Dependency("db", StartCondition.COMPLETED),)))
+    warnings = check_spec(world.store, web(after=(Dependency("db", StartCondition.COMPLETED),)))
     assert warnings[-1].startswith("db is no job and never completes")
 
 
@@ -265,7 +265,7 @@ def test_a_condition_that_nothing_meets_is_told(world: World) -> None:
 )
 def test_wrong_dependencies_are_refused(world: World, after: list[Dependency], says: str) -> None:
     with pytest.raises(SwarmError, match=says):
-        writes.check_spec(world.store, web(after=tuple(after)))
+        check_spec(world.store, web(after=tuple(after)))
 
 
 def test_the_history_says_why(world: World) -> None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import count
 
 from attrs import evolve
 
+from swarm.executors import template
 from swarm.model.changes import Advance, Change, Create, Group, GroupResult
 from swarm.model.ids import ClusterId, Instant, NodeId, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Cluster, JoinTokens, Node, Task, TaskStatus
@@ -17,6 +19,8 @@ from swarm.plan.requests.lookup import find_service
 
 NOW = Instant(1000.0)
 ME = NodeId("manager")
+
+check_spec = partial(writes.check_spec, check_templates=template.check)
 
 
 class CountingIds:

@@ -11,8 +11,9 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
 from swarm.model.states import FailureAction, MountType, TaskState, UpdateState
-from swarm.plan.requests.services import check_spec, create_service
+from swarm.plan.requests.services import create_service
 from swarm.runtime.errors import ErrorCode, SwarmError
+from tests.plan.requests.world import check_spec
 from tests.plan.world import CountingIds, World
 
 

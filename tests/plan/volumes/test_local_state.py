@@ -9,9 +9,9 @@ from swarm.model.ids import NodeId
 from swarm.model.specs import ANYWHERE, EXTERNAL, ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, MountType, NodeState, TaskState
 from swarm.plan.rebalance import MOVES_MAX, Move, first_moves
-from swarm.plan.requests.services import check_spec
 from swarm.plan.slices import in_one_go
 from swarm.plan.volumes.local_state import local_state
+from tests.plan.requests.world import check_spec
 from tests.plan.volumes.world import World, database
 from tests.plan.world import FAST, spec
 

@@ -1,5 +1,5 @@
 """Serves requests about the cluster itself: its settings, root certificate, join tokens and the lock of its managers.
 
-`settings`, `roots` and `tokens` decide. `roots_api` and `tokens` have the actors that answer for two of them; `control` answers
-for the others.
+`roots_api` and `tokens` are actors, and `cluster_api` is a part of the actor `control`. The decisions are in `tokens`, and in
+`settings` and `root_rotation` of `plan/requests`.
 """

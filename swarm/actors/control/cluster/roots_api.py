@@ -1,6 +1,7 @@
 """The actor `roots`: answers operators' requests about the cluster's root certificate.
 
-`roots.py` decides, `control/requests.py` reads and commits, and the planner `root` ends what begins here.
+`plan/requests/root_rotation.py` decides, `control/requests.py` reads and commits, and the planner `root` ends
+what begins here.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from swarm.runtime.ref import Ref, Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import roots as api
 from swarm.wire.signer import Ask, first_answer, issue
+from swarm.wire.websocket.handshake_check import find_handshake_error
 
 
 class RootsApi(OperatorsActor):
@@ -57,7 +59,7 @@ class RootsApi(OperatorsActor):
                     cross = roots.sign_new_root(cluster, wanted, self._manager.entropy)
                 group = roots.replace_root(cluster, wanted, cross, request, now, self._manager.entropy)
             for trial in trials:
-                roots.check_trial(self._manager.node.credentials, trial, cross, cluster.root_certificate)
+                check_trial(self._manager.node.credentials, trial, cross, cluster.root_certificate)
             return group, None
 
         async def write() -> api.RootView:
@@ -92,6 +94,19 @@ class RootsApi(OperatorsActor):
     def watch(self, request: api.WatchRoot, turn: StreamTurn[api.RootView]) -> None:
         """Stream the progress of the replacement."""
         self._tell_in_job(turn, follow_root, self._store, self._clock, turn.sink)
+
+
+def check_trial(mine: Credentials, trial: Credentials, cross: bytes, present: bytes) -> None:
+    """Raise INVALID if nodes would refuse each other once they have certificates like the one on trial.
+
+    `mine` are credentials of today. Nodes trust the present root first, then both, then the new one alone.
+    """
+    both = present if trial.root_pem == present else present + trial.root_pem
+    moved = Credentials(trial.certificate_pem + cross, trial.key_pem, both)
+    done = evolve(moved, root_pem=trial.root_pem)
+    for one, other in ((mine, moved), (evolve(mine, root_pem=both), moved), (done, done)):
+        if why := find_handshake_error(one, other):
+            raise roots.unusable(f"nodes would refuse what it signs: {why}")
 
 
 async def follow_root(store: Ref, clock: Clock, sink: Sink[api.RootView]) -> None:

@@ -1,1 +1,1 @@
-"""Serves requests about secrets and configs: `api` is the actor that receives them, and `secret_requests` decides."""
+"""Serves requests about secrets and configs. `api` is the actor, and `plan/requests/secrets.py` makes the decisions."""

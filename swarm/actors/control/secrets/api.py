@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from swarm.actors.control.requests import OperatorsActor, Read
+from swarm.actors.unshown import shown
 from swarm.model.changes import Group
 from swarm.model.store.view import StoreView
 from swarm.plan.requests import secrets as secret_requests
@@ -57,7 +58,7 @@ class FilesApi(OperatorsActor):
 
     @on(api.ListFiles)
     def list_files(self, request: api.ListFiles, turn: Turn[tuple[api.FileView, ...]]) -> None:
-        self._read(turn, request.stale, lambda view: secret_requests.file_views(view, request.kind))
+        self._read(turn, request.stale, lambda view: secret_requests.file_views(view, request.kind, shown))
 
     @on(api.InspectFile)
     def inspect(self, request: api.InspectFile, turn: Turn[api.FileView]) -> None:

@@ -11,11 +11,11 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from swarm.actors.control.cluster.roots_api import check_trial
 from swarm.ca import certificates as pki
 from swarm.ca.credentials import Credentials
 from swarm.ca.roots import check_new_root, cross_sign
 from swarm.ca.signing import key_usage
-from swarm.plan.requests.root_rotation import check_trial
 from swarm.runtime.errors import ErrorCode, SwarmError
 from tests.ca.test_roots import NEW, NEW_KEY, NOW, OLD, OLD_KEY, P384, RSA, SERIAL, node
 

@@ -1,0 +1,142 @@
+"""The types of the arguments that come from higher layers, as protocols, because `plan` cannot import those layers.
+
+Each request protocol lists the fields that a decision reads. The message of the same name in `wire/messages` implements it
+and documents the fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol, TypeVar
+
+from swarm.model.copies import OnLoss
+from swarm.model.specs import Labels
+from swarm.model.states import FileKind
+
+T = TypeVar("T")
+
+
+class Entropy(Protocol):
+    """The part of `ports.entropy.Entropy` that keys and tokens are generated from."""
+
+    def bytes(self, size: int) -> bytes: ...
+
+
+class ListGuard(Protocol):
+    """Builds one item of a list with `show`, or with `instead` if that raises, so that one bug does not fail the whole list.
+
+    The implementation, `shown` in `actors/unshown.py`, logs the bug and so cannot be in `plan`.
+    """
+
+    def __call__(self, id: str, show: Callable[[], T], instead: Callable[[str], T]) -> T: ...
+
+
+class CreateNetwork(Protocol):
+    """A request to create a network."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def subnet(self) -> str: ...
+    @property
+    def labels(self) -> Labels: ...
+    @property
+    def is_internal(self) -> bool: ...
+    @property
+    def mtu(self) -> int: ...
+    @property
+    def is_encrypted(self) -> bool: ...
+    @property
+    def is_attachable(self) -> bool: ...
+    @property
+    def has_ipv6(self) -> bool: ...
+    @property
+    def subnet_ipv6(self) -> str: ...
+
+
+class CreateFile(Protocol):
+    """A request to create a secret or config."""
+
+    @property
+    def kind(self) -> FileKind: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def data(self) -> bytes: ...
+    @property
+    def labels(self) -> Labels: ...
+    @property
+    def template(self) -> str: ...
+    @property
+    def driver(self) -> str: ...
+
+
+class UpdateFile(Protocol):
+    """A request to change the content or labels of a secret or config."""
+
+    @property
+    def kind(self) -> FileKind: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def data(self) -> bytes | None: ...
+    @property
+    def labels(self) -> Labels: ...
+    @property
+    def labels_removed(self) -> tuple[str, ...]: ...
+    @property
+    def leave(self) -> tuple[str, ...]: ...
+    @property
+    def template(self) -> str | None: ...
+    @property
+    def driver(self) -> str | None: ...
+
+
+class SetCopies(Protocol):
+    """A request to change the replication rule of a volume."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def count(self) -> int | None: ...
+    @property
+    def every_s(self) -> float | None: ...
+    @property
+    def on_loss(self) -> OnLoss | None: ...
+    @property
+    def may_create(self) -> bool: ...
+    @property
+    def max_age_s(self) -> float | None: ...
+
+
+class PromoteDirectory(Protocol):
+    """A request to make a directory the primary of its volume."""
+
+    @property
+    def directory(self) -> str: ...
+    @property
+    def is_empty(self) -> bool: ...
+    @property
+    def token(self) -> str | None: ...
+
+
+class PruneDirectories(Protocol):
+    """A request to delete directories of a volume."""
+
+    @property
+    def directories(self) -> tuple[str, ...]: ...
+    @property
+    def is_dry_run(self) -> bool: ...
+
+
+class RotateRoot(Protocol):
+    """A request to rotate the root certificate."""
+
+    @property
+    def certificate(self) -> bytes: ...
+    @property
+    def key(self) -> bytes: ...
+    @property
+    def grace_s(self) -> float: ...
+    @property
+    def signers(self) -> tuple[str, ...]: ...
