@@ -56,7 +56,7 @@ def _type(type_: Any) -> str:
     text = type_ if isinstance(type_, str) else getattr(type_, "__qualname__", "") or str(type_)
     if hasattr(type_, "__args__"):
         text = str(type_)
-    for part in ("swarm.wire.messages.", "swarm.model.", "typing."):
+    for part in ("swarm.wire.messages.", "swarm.plan.requests.", "swarm.model.", "typing."):
         text = text.replace(part, "")
     return text
 

@@ -88,19 +88,21 @@ def test_a_network_says_which_nodes_keep_it_from_being_encrypted(world: Networks
     encrypted, _ = network_requests.new_network(world.store, CreateNetwork("vault", is_encrypted=True), NOW)
     world.apply((Create(encrypted),))
 
-    def shown() -> list[str]:
+    def list_encryption() -> list[str]:
         return [view.encryption for view in network_requests.network_views(world.store, shown)]
 
-    assert shown() == ["", "encrypted"]
+    assert list_encryption() == ["", "encrypted"]
     world.node("w1", description=described("w1", NETWORK_PLUGIN))
-    assert shown() == ["no", "encrypted"]
+    assert list_encryption() == ["no", "encrypted"]
     world.node("w2", description=described("w2", NETWORK_PLUGIN, TUNNEL_PLUGIN))
     assert (
-        shown()[0] == network_requests.network_details(world.store, "plain").encryption == "partly: w1 has no WireGuard"
+        list_encryption()[0]
+        == network_requests.network_details(world.store, "plain").encryption
+        == "partly: w1 has no WireGuard"
     )
     for name in ("w3", "w4", "w5"):
         world.node(name, description=described(name, NETWORK_PLUGIN))
-    assert shown()[0] == "partly: w1, w3, w4 and 1 more have no WireGuard"
+    assert list_encryption()[0] == "partly: w1, w3, w4 and 1 more have no WireGuard"
 
 
 def test_nodes_that_have_keys_replace_them_when_an_operator_asks(world: NetworksWorld) -> None:
