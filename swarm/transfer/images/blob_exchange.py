@@ -31,6 +31,7 @@ from swarm.http.docker_client import parse_error_message
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, header, json_response
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.blobs import UNKNOWN, Blob, BlobBroken, Blobs, NoRoom
+from swarm.runtime.backoff import Backoff
 from swarm.transfer.peers import CONNECTION_ERRORS, DialPeer
 
 SMALL_BLOB_BYTES = 1024 * 1024
@@ -151,7 +152,8 @@ class BlobExchange:
 
     async def _download_with_retries(self, blob: Blob, sources: BlobSources) -> None:
         unreachable: dict[str, None] = {}
-        reason, delay_s, refuses_redirects = "no node has it any more", RETRY_DELAY_S, False
+        reason, refuses_redirects = "no node has it any more", False
+        backoff = Backoff(RETRY_DELAY_S, RETRY_DELAY_S_MAX)
         progress_at, received, recompressed = trio.current_time(), blob.have, None
         while not blob.is_whole:
             # One round tries every holder once, and follows redirects depth first.
@@ -176,7 +178,8 @@ class BlobExchange:
                 except (*CONNECTION_ERRORS, BlobBroken) as error:
                     reason = str(error) or "the connection was lost"
             if blob.have > received:
-                progress_at, received, delay_s = trio.current_time(), blob.have, RETRY_DELAY_S
+                progress_at, received = trio.current_time(), blob.have
+                backoff.reset()
             if not blob.is_whole:
                 if recompressed is not None:
                     raise recompressed
@@ -186,8 +189,7 @@ class BlobExchange:
                 if trio.current_time() > progress_at + STALL_TIMEOUT_S:
                     raise HoldersUnreachable(reason) if is_cut_off else BlobBroken(reason)
                 refuses_redirects = True
-                await trio.sleep(delay_s)
-                delay_s = min(2 * delay_s, RETRY_DELAY_S_MAX)
+                await trio.sleep(backoff.next_delay_s())
 
     async def _connect(self, address: str) -> trio.abc.Stream:
         with trio.fail_after(CONNECT_TIMEOUT_S):
