@@ -93,7 +93,7 @@ coverage: $(STAMP)
 	$(BIN)/python -m coverage combine -q .coverage.decides .coverage.carries
 	$(BIN)/python -m coverage json -q -o - | $(BIN)/python -m tests.covered
 
-.coverage.decides: COVERING := tests/raft tests/plan tests/ports/storage/test_volume_procedures.py
+.coverage.decides: COVERING := tests/raft tests/plan tests/ports/volumes/test_procedures.py
 .coverage.carries: COVERING := tests/wire tests/runtime tests/sim/test_seeds.py
 .coverage.decides .coverage.carries: $(STAMP)
 	$(BIN)/python -m coverage run --data-file $@ -m pytest -q $(COVERING)

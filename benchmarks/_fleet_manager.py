@@ -25,7 +25,7 @@ from attrs import asdict, define, field
 
 from swarm.actors.context import NodeConfig
 from swarm.actors.node.daemon import GC_THRESHOLDS, SWITCH_INTERVAL_S, collect_young
-from swarm.actors.node.life import StartCallbacks, run_node
+from swarm.actors.node.lifecycle import StartCallbacks, run_node
 from swarm.actors.node.system_ports import SystemPorts
 from swarm.ports.system.machine import allow_many_files
 from swarm.runtime.ref import Caller

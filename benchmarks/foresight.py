@@ -17,8 +17,8 @@ from swarm.model.objects import ManagerStatus, Node, NodeDescription, NodeStatus
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.progress.foreseen import Foresight
-from swarm.plan.progress.foresight import Happening, foresee
+from swarm.plan.what_if.predict import Happening, foresee
+from swarm.plan.what_if.results import Foresight
 from swarm.ports.entropy import SystemEntropy
 
 NODES = scaled(1_000, 10)

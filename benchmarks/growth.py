@@ -32,7 +32,7 @@ from swarm.model.specs import (
 from swarm.model.states import NodeState
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
-from swarm.plan.progress.rehearsal import Rehearsal
+from swarm.plan.what_if.dry_run import Rehearsal
 from swarm.ports.entropy import SystemEntropy
 
 SIZE = scaled(2_000, 50)

@@ -19,12 +19,12 @@ import trio
 from benchmarks._scale import scaled
 from swarm.model.ids import NodeId, NodeNumber, ServiceId
 from swarm.model.states import Protocol
-from swarm.plan.mesh.content import Element, content_of_port, transaction
-from swarm.plan.mesh.entries import Backend, MeshChange, MeshTable, PortMapping, Publisher
-from swarm.plan.mesh.rules import rules
 from swarm.plan.networks.names import NetworkPeer
+from swarm.plan.published_ports.elements import Element, content_of_port, transaction
+from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortMapping, Publisher
+from swarm.plan.published_ports.rules import rules
 from swarm.ports.network.tools import path_of, run_tool
-from swarm.ports.packets.elements import change_elements
+from swarm.ports.published_ports.elements import change_elements
 
 SERVICES = scaled(1000, 20)
 TASKS = 10

@@ -33,10 +33,10 @@ from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan, Planner
-from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.reap import Reaper
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner
+from swarm.plan.what_if.dry_run import Rehearsal
 
 SEED = 20_240_801
 BATCH = 1_000

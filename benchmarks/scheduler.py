@@ -42,7 +42,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 
 SEED = 20_240_801
 NOW = Instant(1_700_000_000.0)

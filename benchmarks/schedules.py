@@ -20,8 +20,8 @@ from swarm.model.ids import Instant, RevisionNumber, ServiceId, Version
 from swarm.model.objects import Revision, Service
 from swarm.model.specs import ProcessSpec, ReplicatedJob, Schedule, ServiceSpec, TaskSpec
 from swarm.model.store.store import Store
-from swarm.plan.runs.due import next_due
-from swarm.plan.runs.planner import RunsPlanner
+from swarm.plan.cron.due import next_due
+from swarm.plan.cron.planner import RunsPlanner
 from swarm.ports.entropy import SystemEntropy
 from swarm.runtime.scope import open_scope
 from swarm.testing.doubles.local_store import LocalStoreActor

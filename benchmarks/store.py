@@ -25,7 +25,7 @@ from swarm.model.codec.changes import decode_groups, encode_groups, encode_objec
 from swarm.model.codec.plain import dumps, loads
 from swarm.model.ids import id_from_bytes
 from swarm.model.objects import NEW_STATUS, Node, Revision, Service, Task, TaskStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
 from swarm.model.store.store import Store

@@ -13,8 +13,8 @@ from pathlib import Path
 from time import process_time, sleep
 
 from benchmarks._scale import scaled
-from swarm.ports.storage.tree_copy import Sender
-from swarm.ports.storage.tree_receiver import Receiver
+from swarm.ports.volumes.tree_copy import Sender
+from swarm.ports.volumes.tree_receiver import Receiver
 
 FILES, FILE_BYTES, PAGE_BYTES = 16, scaled(60 << 20, 1 << 20), 8192
 PAUSE_S = 1.2

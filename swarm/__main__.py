@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from swarm.commands.local.hiding import hide_secrets
+from swarm.commands.local.hide_secrets import hide_secrets
 
 
 def main() -> None:

@@ -12,8 +12,8 @@ from typing import Annotated, Any, ClassVar
 import click
 import typer
 
-from swarm.commands.local.hiding import hide_secrets
-from swarm.commands.streams import deliver_all
+from swarm.commands.common.streams import deliver_all
+from swarm.commands.local.hide_secrets import hide_secrets
 from swarm.commands.tree.lazy import LazyCommand, LazyGroup, WholeLinesGroup
 
 EXIT_CODES = (
@@ -32,7 +32,7 @@ class ReportingGroup(WholeLinesGroup):
         except (click.ClickException, click.Abort, click.exceptions.Exit):
             raise  # `--help` ends this way, and must not pay for the import below
         except (Exception, BaseExceptionGroup) as error:  # this supervises all commands
-            from swarm.commands.failures import exit_if_expected
+            from swarm.commands.common.failures import exit_if_expected
 
             exit_if_expected(error)
             raise
@@ -50,8 +50,8 @@ class Root(LazyGroup, ReportingGroup):
         "events": LazyCommand("watching", "Show what changes in the cluster, by whom and why."),
         "audit": LazyCommand("watching", "Show the audit log: changes, logins, exec, file copies and refusals."),
         "top": LazyCommand("watching", "Show the cluster live in the terminal."),
-        "exec": LazyCommand("programs", "Run a program inside of a task, on whichever node that is."),
-        "cp": LazyCommand("programs", "Copy files out of a task, or into one, on whichever node that is."),
+        "exec": LazyCommand("exec", "Run a program inside of a task, on whichever node that is."),
+        "cp": LazyCommand("exec", "Copy files out of a task, or into one, on whichever node that is."),
         "stop": LazyCommand("local", "Stop this machine's daemon; its tasks keep running."),
         "leave": LazyCommand("local", "Stop this node's tasks, take it out of the cluster, erase its state."),
         "unit": LazyCommand("local", "Print a systemd unit that starts this machine's node at every boot."),
@@ -73,11 +73,11 @@ class Root(LazyGroup, ReportingGroup):
         "registry": LazyCommand("image", "Registries: logins that all nodes pull with.", group="registry"),
         "stack": LazyCommand("stack", "Stacks: services and everything they need, from Compose files.", group="app"),
         "import": LazyCommand("importing", "Import: take over services of another cluster.", group="app"),
-        "user": LazyCommand("people", "Users: people who use the cluster from their own machines.", group="user"),
-        "login": LazyCommand("people", "Use a cluster from this machine, without a node."),
-        "context": LazyCommand("people", "Contexts: the clusters that commands can go to from here.", group="contexts"),
+        "user": LazyCommand("users", "Users: people who use the cluster from their own machines.", group="user"),
+        "login": LazyCommand("users", "Use a cluster from this machine, without a node."),
+        "context": LazyCommand("users", "Contexts: the clusters that commands can go to from here.", group="contexts"),
         "docker-socket": LazyCommand(
-            "people", "Serve Docker's API of a cluster elsewhere on this machine, with your rights there."
+            "users", "Serve Docker's API of a cluster elsewhere on this machine, with your rights there."
         ),
         "token": LazyCommand("cluster", "Join tokens: the secrets that let machines in.", group="token"),
         "ca": LazyCommand("cluster", "The cluster's root certificate: show and replace it.", group="root"),

@@ -8,7 +8,7 @@ from importlib import import_module
 
 import pytest
 
-from swarm.moved import _FINDER
+from swarm.moved import MOVED_MODULES
 
 
 @pytest.mark.parametrize(
@@ -17,7 +17,7 @@ from swarm.moved import _FINDER
 )
 def test_a_released_name_gives_the_same_module(old: str) -> None:
     module = import_module(old)
-    new = _FINDER.places[old]
+    new = MOVED_MODULES[old]
     assert module is import_module(new)
     assert module.__name__ == new
     assert module.__spec__ is not None
@@ -29,7 +29,7 @@ def test_every_kept_name_leads_to_a_module() -> None:
     import swarm.executors.docker
     import swarm.testing  # noqa: F401
 
-    for old, new in _FINDER.places.items():
+    for old, new in MOVED_MODULES.items():
         assert import_module(old) is import_module(new), old
 
 
@@ -39,7 +39,7 @@ def test_a_name_is_imported_from_its_package_in_a_fresh_interpreter() -> None:
 
 
 def test_what_executors_may_be_able_to_do_is_there_under_its_released_name() -> None:
-    base, abilities = import_module("swarm.executors.base"), import_module("swarm.executors.abilities")
+    base, abilities = import_module("swarm.executors.base"), import_module("swarm.executors.capabilities")
     for name in ("Balancing", "Networking", "Outliving", "SharesImages", "Stray"):
         assert getattr(base, name) is getattr(abilities, name)
     assert not hasattr(base, "Nothing")

@@ -1,5 +1,5 @@
 """Every subsystem of a node as an isolated actor, one package each."""
 
-from swarm.moved import keep
+from swarm.moved import install_module_aliases
 
-keep("swarm.actors.leader", "swarm.actors.manager.leader")
+install_module_aliases()

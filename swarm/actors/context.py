@@ -30,22 +30,22 @@ from swarm.plan.usage import Usages
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import Net
-from swarm.ports.packets.data_plane import DataPlane
-from swarm.ports.packets.wireguard import TunnelDevices
+from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.system.own_usage import Usage
+from swarm.ports.wireguard import TunnelDevices
 
 if TYPE_CHECKING:
     from swarm.actors.networks.messages import NameServer
-    from swarm.executors.abilities import SharesImages
+    from swarm.executors.capabilities import SharesImages
     from swarm.executors.registry import Executors
     from swarm.ports.storage.task_files import TaskFiles
     from swarm.ports.storage.task_store import TaskStore
-    from swarm.ports.storage.volume_drivers import VolumeDrivers
-    from swarm.ports.storage.volume_storage import VolumeAccess
+    from swarm.ports.volumes.csi_plugins import VolumeDrivers
+    from swarm.ports.volumes.storage import VolumeAccess
     from swarm.runtime.local import LocalRef
     from swarm.runtime.ref import Ref
     from swarm.transfer.service import TransferService

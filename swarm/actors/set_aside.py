@@ -1,6 +1,6 @@
 """Records what the leader's planners have set aside, so that operators can learn why nothing happens.
 
-See `plan/aside.py`.
+See `plan/quarantine.py`.
 """
 
 from __future__ import annotations

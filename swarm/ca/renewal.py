@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
+from swarm.backoff import growing_pause_s
 from swarm.ca.certificates import BACKDATE_S, Validity
-from swarm.runtime.backoff import growing_pause_s
 
 EARLIEST_SHARE = 0.5
 LATEST_SHARE = 0.8

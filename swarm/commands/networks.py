@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from swarm.commands import listing, output
-from swarm.commands.context import Context, checking_usage, usage
-from swarm.commands.listing import Listing
-from swarm.commands.parse import pairs
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import Context, checking_usage, usage
+from swarm.commands.common.listing import Listing
+from swarm.commands.common.parse import pairs
 from swarm.model.addresses.networks_ipv6 import by_family
 from swarm.wire.messages.networks import (
     CreateNetwork,

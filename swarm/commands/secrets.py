@@ -12,12 +12,12 @@ from functools import partial
 from getpass import getpass
 from pathlib import Path
 
-from swarm.commands import listing, output
-from swarm.commands.context import Context, ExitCode, checking_usage, stop, usage
-from swarm.commands.listing import Listing
-from swarm.commands.parse import pairs
-from swarm.commands.progress import Wait, wait_for_services
-from swarm.commands.reading import why_unreadable
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import Context, ExitCode, checking_usage, stop, usage
+from swarm.commands.common.input import why_unreadable
+from swarm.commands.common.listing import Listing
+from swarm.commands.common.parse import pairs
+from swarm.commands.common.progress import Wait, wait_for_services
 from swarm.model.ids import FileNumber
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX
 from swarm.model.specs import NEWEST

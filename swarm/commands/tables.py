@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from swarm.model.addresses.mesh import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
+from swarm.model.cron.runs import RunState
 from swarm.model.ids import SHORT_ID
 from swarm.model.image import image_name
 from swarm.model.objects import Node, Service
-from swarm.model.runs import RunState
 from swarm.model.specs import (
     ContainerSpec,
     GenericSpec,

@@ -14,9 +14,9 @@ from attrs import field, frozen
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from swarm.ca.certificates import load_certificates
-from swarm.docker_api.came import Came, JsonFields
-from swarm.docker_api.fields.kinds import DURATION, MAP, NUMBER, SWITCH, constant, unsigned
+from swarm.docker_api.fields.converters import DURATION, MAP, NUMBER, SWITCH, constant, unsigned
 from swarm.docker_api.fields.table import Field, FieldConverter, Json, NameTranslator, Plain, Section, nested
+from swarm.docker_api.json_field import Came, JsonFields
 from swarm.docker_api.times import object_json
 from swarm.model.addresses.subnets import CHOSEN_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster

@@ -10,11 +10,11 @@ from typing import Any
 
 from attrs import field, frozen
 
-from swarm.docker_api.directory import derived_id
 from swarm.docker_api.filters import Filters
+from swarm.docker_api.object_index import derived_id
 from swarm.docker_api.times import nanoseconds_of
 from swarm.model.ids import Instant
-from swarm.plan.narration import ClusterEvent, Subject
+from swarm.plan.cluster_events import ClusterEvent, Subject
 
 PAST_MAX = 256
 """Most past events that a client gets, as with Docker."""

@@ -8,8 +8,8 @@ from typing import Any
 
 from attrs import field, frozen
 
-from swarm.docker_api.came import Came
-from swarm.docker_api.directory import file_id
+from swarm.docker_api.json_field import Came
+from swarm.docker_api.object_index import file_id
 from swarm.docker_api.times import object_json
 from swarm.model.objects import ClusterFile
 from swarm.model.specs import Labels

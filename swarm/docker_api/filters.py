@@ -16,9 +16,9 @@ from typing import TypeVar
 
 from attrs import frozen
 
-from swarm.model.durations import duration_s
 from swarm.model.ids import Instant
-from swarm.model.quote import brief
+from swarm.model.text.durations import duration_s
+from swarm.model.text.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 State = TypeVar("State")

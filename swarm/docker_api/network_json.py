@@ -5,16 +5,16 @@ from __future__ import annotations
 from ipaddress import ip_address, ip_network
 from typing import Any
 
-from swarm.docker_api.came import Came
-from swarm.docker_api.directory import ObjectIndex, derived_id, network_id
+from swarm.docker_api.json_field import Came
+from swarm.docker_api.object_index import ObjectIndex, derived_id, network_id
 from swarm.docker_api.times import NONE, object_json, time_text
 from swarm.model.addresses.networks_ipv6 import by_family
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.objects import Network, network_key
-from swarm.model.quote import brief
 from swarm.model.states import TaskState
+from swarm.model.text.quote import brief
 from swarm.plan.networks.directory import address_of
-from swarm.plan.networks.virtual import virtual_address_on
+from swarm.plan.networks.virtual_ips import virtual_address_on
 
 OVERLAY = "overlay"
 VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"

@@ -6,7 +6,7 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.docker_api.came import Came, JsonFields
+from swarm.docker_api.json_field import Came, JsonFields
 from swarm.docker_api.times import object_json
 from swarm.model.objects import Node
 from swarm.model.specs import NodeSpec

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 from typing import Any
 
-from swarm.docker_api.directory import ObjectIndex, network_id
 from swarm.docker_api.fields.container import UNSHOWN
 from swarm.docker_api.fields.service import RESTART, TASK, UPDATE, show_service
+from swarm.docker_api.object_index import ObjectIndex, network_id
 from swarm.docker_api.times import object_json, time_text
 from swarm.model.addresses.subnets import virtual_address
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus

@@ -6,8 +6,8 @@ limits of `model/rules/limits.py` see the spec.
 
 from __future__ import annotations
 
-from swarm.model.quote import brief
 from swarm.model.rules.limits import ENTRIES_MAX, MOUNTS_MAX, PORTS_MAX, STRINGS_MAX
+from swarm.model.text.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 SEPARATORS_MAX = 120_000

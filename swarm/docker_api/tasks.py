@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from swarm.docker_api.directory import ObjectIndex
 from swarm.docker_api.network_json import attached_network
+from swarm.docker_api.object_index import ObjectIndex
 from swarm.docker_api.service_json import Texts, compact, index
 from swarm.docker_api.times import object_json, time_text
 from swarm.model.objects import Task

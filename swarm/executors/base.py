@@ -33,9 +33,9 @@ if not TYPE_CHECKING:
         """What `abilities` defines was released as part of this module."""
         if name.startswith("__"):  # every `from ... import` probes `__path__`, which must not load `abilities`
             raise AttributeError(name)
-        from swarm.executors import abilities
+        from swarm.executors import capabilities
 
-        return getattr(abilities, name)
+        return getattr(capabilities, name)
 
 
 @frozen

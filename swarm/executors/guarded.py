@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 import trio
 
-from swarm.executors.abilities import Asker, Balancing, KnowsAskers, Networking, Outliving, Stray
 from swarm.executors.base import Controller, Executor, ExecutorError, TemporaryError, Workload
+from swarm.executors.capabilities import Asker, Balancing, KnowsAskers, Networking, Outliving, Stray
 from swarm.executors.leased import LeasedController, Leases, Leasing
 from swarm.executors.measuring import Measuring
 from swarm.model.addresses.subnets import NetworkPlace

@@ -21,13 +21,13 @@ from attrs import evolve, field, frozen
 
 from swarm.executors.base import ExecutorError, Workload
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
-from swarm.model.quote import brief
 from swarm.model.rules.containers import PATH_LENGTH_MAX
 from swarm.model.rules.limits import template_texts
 from swarm.model.specs import ContainerSpec, FileUse, Mount, ProcessSpec, ServiceSpec
 from swarm.model.states import FileKind
-from swarm.model.template_text import ENV, Budget, Tables, TemplateError, TemplateLimitError, Value
-from swarm.model.template_text import expand as expand  # executors of others import it from here
+from swarm.model.text.quote import brief
+from swarm.model.text.templates import ENV, Budget, Tables, TemplateError, TemplateLimitError, Value
+from swarm.model.text.templates import expand as expand  # executors of others import it from here
 
 ADMISSION_STEPS_MAX = 10_000
 """The leader's template budget for one spec: enough steps for the 1,000 placeholders that it may have."""

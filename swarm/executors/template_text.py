@@ -1,7 +1,7 @@
-"""The placeholders of specs, as executors of others import them. They are defined in `swarm.model.template_text`."""
+"""The placeholders of specs, as executors of others import them. They are defined in `swarm.model.text.templates`."""
 
 from __future__ import annotations
 
-from swarm.model.template_text import TemplateError as TemplateError
-from swarm.model.template_text import expand as expand
-from swarm.model.template_text import known as known
+from swarm.model.text.templates import TemplateError as TemplateError
+from swarm.model.text.templates import expand as expand
+from swarm.model.text.templates import known as known

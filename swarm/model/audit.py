@@ -9,8 +9,8 @@ from typing import Final
 from attrs import define, evolve, frozen
 
 from swarm.model.ids import Instant, Version
-from swarm.model.people import MARK
 from swarm.model.union_tags import union_tag
+from swarm.model.users import MARK
 
 ANONYMOUS: Final = "anonymous"
 """The user of a record whose client had no certificate."""

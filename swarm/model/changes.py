@@ -15,7 +15,7 @@ from attrs import frozen
 from swarm.model.audit import AuditRecord
 from swarm.model.ids import Instant, NodeId, TaskId, Version
 from swarm.model.objects import NEVER, StoreObject, TaskStatus
-from swarm.model.reasons import Reason
+from swarm.model.placement_reasons import Reason
 from swarm.model.specs import GenericResource
 from swarm.model.states import TaskState
 

@@ -6,9 +6,9 @@ from attrs import field, frozen
 
 from swarm.model.ids import NEVER, ClusterId, Instant, Version
 from swarm.model.limited_tokens import LimitedToken
-from swarm.model.people import Person
 from swarm.model.specs import ClusterSettings
 from swarm.model.union_tags import union_tag
+from swarm.model.users import Person
 
 
 @frozen

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from swarm.model.quote import quoted
+from swarm.model.text.quote import quoted
 
 NAME_LENGTH_MAX = 255
 """Characters of host and path together; the limit of registries."""

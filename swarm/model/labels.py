@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarm.model.durations import duration_s
+from swarm.model.text.durations import duration_s
 
 STACK_LABEL = "com.docker.stack.namespace"
 """The stack that a service, network, secret or config belongs to."""

@@ -22,7 +22,7 @@ from swarm.model.cluster_files import ClusterFile as ClusterFile
 from swarm.model.cluster_files import file_key as file_key
 from swarm.model.cluster_files import name_key as name_key
 from swarm.model.cluster_files import used_key as used_key
-from swarm.model.driver_volumes import DriverVolume
+from swarm.model.cron.runs import Run, RunState
 from swarm.model.ids import NEVER as NEVER
 from swarm.model.ids import (
     NO_NODE,
@@ -36,8 +36,7 @@ from swarm.model.ids import (
     TaskId,
     Version,
 )
-from swarm.model.reasons import Reason, ReasonCode
-from swarm.model.runs import Run, RunState
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
 from swarm.model.states import (
     COMPLETE,
@@ -51,9 +50,10 @@ from swarm.model.states import (
     VolumeReport,
 )
 from swarm.model.union_tags import union_tag
-from swarm.model.volumes import Home as Home
-from swarm.model.volumes import Move as Move
-from swarm.model.volumes import Volume as Volume
+from swarm.model.volumes.csi import DriverVolume
+from swarm.model.volumes.local import Home as Home
+from swarm.model.volumes.local import Move as Move
+from swarm.model.volumes.local import Volume as Volume
 
 
 @frozen(weakref_slot=False)

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from swarm.model.addresses.subnets import PART_PREFIX, part_prefix
 from swarm.model.changes import AppendAudit, Create, Group, Update
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Volume
-from swarm.model.shares import LOGIN
 from swarm.model.specs import (
     ANYWHERE,
     CREATED,
@@ -27,6 +25,8 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import EndpointMode, MountType, PidMode, PublishMode
+from swarm.model.volumes.csi import DriverVolume
+from swarm.model.volumes.network_shares import LOGIN
 
 FILES_AND_NETWORKS = 2
 """Secrets, configs, networks, and containers' security options."""

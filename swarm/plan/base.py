@@ -5,7 +5,7 @@ with a bounded number of them, commits the resulting groups, and calls again. Pl
 marks every key dirty, and planning one's own committed result gives no changes.
 
 An object that a planner fails on must not block the others, so all work on an object's data runs inside `about`
-(`plan/aside.py`).
+(`plan/quarantine.py`).
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Planner(Protocol[M]):
         """The memory of a new leader, and the keys that it must plan first (usually all).
 
         `aside` has the ids of objects that this planner has failed on: it decides nothing about them (see
-        `plan/aside.py`).
+        `plan/quarantine.py`).
         """
         ...
 

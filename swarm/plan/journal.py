@@ -16,15 +16,15 @@ from attrs import define, evolve, field
 
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Change, Delete, Group, Kind, Update
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.events import Event
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_GENERATIONS, group_version
+from swarm.model.volumes.csi import DriverVolume
 from swarm.plan.audit.records import find_record
-from swarm.plan.narration import (
+from swarm.plan.cluster_events import (
     KINDS,
     Action,
     ClusterEvent,

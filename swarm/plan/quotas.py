@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable, Iterator
 from attrs import astuple
 
 from swarm.model.objects import Service
-from swarm.model.people import CPU, Person, QuotaUsage, owns
 from swarm.model.specs import Overlap, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.plan.runs.history import AT_ONCE_MAX
+from swarm.model.users import CPU, Person, QuotaUsage, owns
+from swarm.plan.cron.history import AT_ONCE_MAX
+from swarm.plan.formatting import cores, size
 from swarm.plan.services.revise import as_scaled_since, is_job
-from swarm.plan.wording import cores, size
 
 SLOW_STOP_S = 60.0
 """A task with a longer grace period counts until it has stopped. Other tasks free their share as soon as they are told to

@@ -27,12 +27,12 @@ from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, T
 from swarm.model.specs import ReplicatedJob
 from swarm.model.states import FileKind, NodeState, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.aside import about
 from swarm.plan.base import Plan
-from swarm.plan.order.planner import OrderPlanner
-from swarm.plan.scaled import AUTHOR as SCALING
+from swarm.plan.quarantine import about
+from swarm.plan.scaling_revisions import AUTHOR as SCALING
 from swarm.plan.services.keys import EVERYTHING, PlanKey, node_key, parse_key, slot_id_of, slot_key, tasks_of
 from swarm.plan.services.revise import same_but_for_login
+from swarm.plan.start_order.planner import OrderPlanner
 from swarm.plan.volumes.failover import delays_automatic_failover
 
 CHANGES_A_PLAN = 2_000

@@ -20,20 +20,20 @@ from attrs import define, field, frozen
 from swarm.model.changes import Advance
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
-from swarm.model.published import node_ports
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.published_ports import node_ports
 from swarm.model.specs import Replicated
 from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.schedule.companions import companion_of
-from swarm.plan.schedule.filters import failures
-from swarm.plan.schedule.need import Demand, demand_of
-from swarm.plan.schedule.preferences import Path, path_of
-from swarm.plan.schedule.room import Room
+from swarm.plan.formatting import listed
+from swarm.plan.scheduler.capacity import Room
+from swarm.plan.scheduler.filters import failures
+from swarm.plan.scheduler.preferences import Path, path_of
+from swarm.plan.scheduler.requirements import Demand, demand_of
+from swarm.plan.scheduler.sidecars import companion_of
 from swarm.plan.slices import Slices
 from swarm.plan.volumes.local_state import local_state, untracked_state
-from swarm.plan.wording import listed
 
 MOVES_MAX = 1_000
 """Moves in one plan."""

@@ -16,12 +16,12 @@ from attrs import define, field, frozen
 from swarm.model.changes import Advance, Assign, Change, Create, Group, Update
 from swarm.model.ids import Ids, Instant, Version
 from swarm.model.objects import Service, Task
-from swarm.model.reasons import Reason
+from swarm.model.placement_reasons import Reason
 from swarm.model.store.node_names import node_name
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Planner
-from swarm.plan.progress.rehearsal import Rehearsal
+from swarm.plan.what_if.dry_run import Rehearsal
 
 GRACE_S = 5.0
 """What is decided today and was not so much later was not decided at all."""

@@ -18,8 +18,8 @@ from swarm.model.ids import Instant, Version
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.store import Store
-from swarm.plan.logins import end_logins
-from swarm.plan.nodes.departure import departure
+from swarm.plan.nodes.removal import departure
+from swarm.plan.user_logins import end_logins
 from swarm.plan.volumes.restore import require_verification
 
 

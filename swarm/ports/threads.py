@@ -15,7 +15,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
-from swarm.runtime.backoff import Backoff
+from swarm.backoff import Backoff
 
 Ts = TypeVarTuple("Ts")
 T = TypeVar("T")

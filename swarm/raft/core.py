@@ -30,7 +30,7 @@ before it is applied, and replaces log and application state.
 
 After a restart the same constructor takes what the disk holds. A member that knows nobody (it is about to join) starts with
 nothing, and waits to be fed. One that comes back is made `wary`, since its disk may have been set back without a trace; one
-whose disk may have lost promises `is_recovering`: it takes part again after `take_part` (see `returning.py`). A core that raises
+whose disk may have lost promises `is_recovering`: it takes part again after `take_part` (see `recovery.py`). A core that raises
 `InvariantBroken` must not be used any more.
 
 Nothing here knows trio, clocks, files or loggers. `random(low, high)` is the one source of chance.
@@ -68,7 +68,7 @@ from swarm.raft.messages import (
     VoteReply,
 )
 from swarm.raft.ready import ChunkWanted, RaftRole, Ready, SoftState
-from swarm.raft.returning import Return
+from swarm.raft.recovery import Return
 from swarm.raft.rules import election, membership, read_index, replication, snapshot, transfer
 from swarm.raft.state import RandomInt, State
 from swarm.raft.table import TABLE, TO_LEADER

@@ -29,8 +29,8 @@ from typing import Generic, TypeAlias, TypeVar
 import trio
 from attrs import frozen
 
+from swarm.backoff import growing_pause_s
 from swarm.runtime.actor import Actor
-from swarm.runtime.backoff import growing_pause_s
 
 T = TypeVar("T")
 E = TypeVar("E", bound=Exception)

@@ -25,7 +25,7 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
-from swarm.executors.programs import Copy, FileStat, Program
+from swarm.executors.exec import Copy, FileStat, Program
 from swarm.executors.template import expand_workload
 from swarm.model.ids import TaskId
 from swarm.model.objects import PortStatus
@@ -35,7 +35,7 @@ from swarm.ports.clock import Clock, SystemClock
 from swarm.testing.doubles.bridges import Bridges
 from swarm.testing.doubles.loads import Loads
 from swarm.testing.doubles.task_files import MemoryTaskFiles
-from swarm.testing.programs import SimulatedProgram
+from swarm.testing.exec import SimulatedProgram
 from swarm.testing.tasks import Script as Script
 from swarm.testing.tasks import SimulatedTask as SimulatedTask
 

@@ -14,13 +14,13 @@ from swarm.ca.roots import root_key_hash
 from swarm.model.ids import NodeId
 from swarm.model.states import Role
 from swarm.testing.checks.checkers import Checkers
-from swarm.testing.checks.declared import unconverged
-from swarm.testing.checks.mesh import wrong_ports
+from swarm.testing.checks.convergence import unconverged
 from swarm.testing.checks.networks import wrong_names
 from swarm.testing.checks.open_calls import forgotten_call
+from swarm.testing.checks.published_ports import wrong_ports
 from swarm.testing.checks.tunnels import unencrypted
-from swarm.testing.key_keepers import lock_problem
 from swarm.testing.sim_node import SimNode, leader_of, running_on
+from swarm.testing.unlock_keys import lock_problem
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import Links
 

@@ -14,18 +14,18 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.context import JoinTarget, NodeConfig
-from swarm.actors.node.life import StartCallbacks, run_node
+from swarm.actors.node.lifecycle import StartCallbacks, run_node
 from swarm.model.states import Role
 from swarm.ports.network.net import DialError
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import HERE, Caller
 from swarm.runtime.trace import Trace
 from swarm.testing.checks.checkers import Checkers
+from swarm.testing.sim.daemon_logs import CURRENT
 from swarm.testing.sim.deterministic import PROCESS
 from swarm.testing.sim.machine import PORT, SimMachine
 from swarm.testing.sim.net import Life
 from swarm.testing.sim.ports import SimPorts
-from swarm.testing.sim.story_log import CURRENT
 from swarm.testing.sim.turns import Turns
 from swarm.wire.messages.node import NodeStatusView
 from swarm.wire.messages.raft import RaftMessages

@@ -14,7 +14,7 @@ from attrs import define, field
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.tree_copy import CopyBroken
+from swarm.ports.volumes.tree_copy import CopyBroken
 from swarm.testing.world import World
 from swarm.transfer.volumes.pauses import UNPAUSE_RETRY_S, ContainerPauses
 

@@ -1,7 +1,7 @@
 """Stands in for the process that moves volume data between simulated machines (`transfer/volumes`).
 
 Only the HTTP exchange and the copying of files are simulated. At each point at which the real process calls a procedure of
-`ports/storage/volume_procedures.py`, this one calls the same procedure. A pass takes virtual time, fails across a partition or on
+`ports/volumes/procedures.py`, this one calls the same procedure. A pass takes virtual time, fails across a partition or on
 a full disk, and leaves its data unflushed unless it is the last pass of a move. A snapshot is instantaneous; the pause before it
 is in `volume_pauses.py`. As with the real process, tickets and unfinished passes are forgotten when the daemon ends.
 """
@@ -18,10 +18,10 @@ from attrs import define, evolve, field
 
 from swarm.plan.volumes.node_rules import format_day
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.kept_copies import PauseTooLong
-from swarm.ports.storage.tree_copy import CopyBroken
-from swarm.ports.storage.volume_storage import INCOMING, PARTIAL_REPLICA
+from swarm.ports.volumes import procedures
+from swarm.ports.volumes.replica_records import PauseTooLong
+from swarm.ports.volumes.storage import INCOMING, PARTIAL_REPLICA
+from swarm.ports.volumes.tree_copy import CopyBroken
 from swarm.testing.checks.volumes import VolumeRules
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.net import Life

@@ -22,8 +22,8 @@ from attrs import define, field
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.tree_copy import CopyBroken
-from swarm.ports.storage.volume_storage import VolumeStorage
+from swarm.ports.volumes.storage import VolumeStorage
+from swarm.ports.volumes.tree_copy import CopyBroken
 from swarm.testing.checks.volumes import VolumeRules, mounted_names
 from swarm.testing.sim.images import EngineHooks
 from swarm.testing.sim.machine import SimMachine

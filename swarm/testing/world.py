@@ -46,17 +46,17 @@ from swarm.testing.checks.checkers import Checkers
 from swarm.testing.doubles.loads import Loads
 from swarm.testing.doubles.task_files import MemoryTaskFiles
 from swarm.testing.executor import Script, SimulatedMachine
-from swarm.testing.key_keepers import KeyKeepers
 from swarm.testing.leader_scopes import watch_leader_scopes
 from swarm.testing.settled import settle, unsettled
+from swarm.testing.sim.daemon_logs import logging_of
 from swarm.testing.sim.deterministic import continue_process, run_seeded, stop_process
 from swarm.testing.sim.machine import PORT, Level, SimClock, SimMachine, epoch_of, simulated_executors
 from swarm.testing.sim.net import SimNetwork
 from swarm.testing.sim.operators import open_operators
 from swarm.testing.sim.ports import SimPorts
-from swarm.testing.sim.story_log import logging_of
 from swarm.testing.sim.turns import Turns
 from swarm.testing.sim_node import SimNode, leader_of, running_on
+from swarm.testing.unlock_keys import KeyKeepers
 from swarm.wire.messages.control import TakeBackup
 from swarm.wire.messages.locks import UnlockNode
 from swarm.wire.messages.node import LeaveCluster

@@ -7,7 +7,7 @@ from typing import assert_never
 import trio
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
-from swarm.ports.storage.blobs import BlobBroken, NoRoom
+from swarm.ports.storage.image_blobs import BlobBroken, NoRoom
 from swarm.transfer import messages as api
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.blob_exchange import HoldersUnreachable

@@ -11,7 +11,7 @@ from typing import ClassVar, Generic, TypeAlias, TypeVar
 
 from attrs import field, frozen
 
-from swarm.model.volume_markers import Generation
+from swarm.model.volumes.markers import Generation
 
 R = TypeVar("R")
 

@@ -23,7 +23,7 @@ from swarm.http.values import Answer, HttpRequest
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk
-from swarm.ports.storage.blobs import Blobs
+from swarm.ports.storage.image_blobs import Blobs
 from swarm.transfer.channel import (
     CHANNEL_FD,
     CancelFrame,

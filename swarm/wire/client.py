@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
 from swarm.ports.clock import monotonic_seconds
-from swarm.ports.storage.home import SCHEME
+from swarm.ports.storage.default_paths import SCHEME
 from swarm.ports.storage.paths import way_to_start
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe

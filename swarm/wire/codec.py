@@ -14,7 +14,7 @@ from typing import Any
 import msgpack
 
 from swarm.model.codec.plain import PlainError, decoder, encoder
-from swarm.model.quote import quoted
+from swarm.model.text.quote import quoted
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.mux.frames import (
     BODY_BYTES_MAX,

@@ -21,7 +21,7 @@ import trio
 
 from swarm.ca.identity import LOCAL, Peer
 from swarm.ports.network.net import DialError, Transport, TransportClosed
-from swarm.ports.system.login import login_of
+from swarm.ports.system.login_user import login_of
 from swarm.wire.mux.frames import MESSAGE_BYTES_MAX
 
 LENGTH_BYTES = 4

@@ -17,7 +17,7 @@ from swarm.ca.identity import LOCAL, PeerRole
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock, monotonic_seconds
 from swarm.ports.network.net import Transport
-from swarm.ports.storage.home import SCHEME
+from swarm.ports.storage.default_paths import SCHEME
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.calls import Incoming, RequestHandler

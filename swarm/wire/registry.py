@@ -161,7 +161,7 @@ def declared() -> list[WireMessage]:
 ANYONE = frozenset(PeerRole)
 NODES = frozenset({PeerRole.WORKER, PeerRole.MANAGER})
 PEOPLE = frozenset({PeerRole.PERSON})
-"""Those outside the cluster. They may also send what operators send, as far as `actors/control/permissions.py` lets them."""
+"""Those outside the cluster. They may also send what operators send, as far as `actors/control/user_permissions.py` lets them."""
 MANAGERS = frozenset({PeerRole.MANAGER})
 OPERATORS = frozenset({PeerRole.MANAGER, PeerRole.LOCAL})
 """Users of the local socket, also when their manager forwards their calls to the leader."""

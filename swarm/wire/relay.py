@@ -13,7 +13,7 @@ from threading import Thread
 import trio
 
 from swarm.ports.network.net import DialError, Net, Transport, TransportClosed
-from swarm.ports.storage.logins import Login, load
+from swarm.ports.storage.user_logins import Login, load
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.local import LocalTransport
 from swarm.wire.websocket.net import open_net

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.commands.context import Context, ExitCode
-from swarm.commands.programs import copying
+from swarm.commands.common.context import Context, ExitCode
+from swarm.commands.exec import copying
 
 
 def test_a_source_in_a_task_needs_a_path(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -17,7 +17,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from swarm.commands.programs.copying import unpack
+from swarm.commands.exec.copying import unpack
 from swarm.ports.storage import tar_archives
 from tests.ports.storage.test_deep_trees import BEYOND_STACK, list_tree, make_deep_tree, root  # noqa: F401
 

@@ -6,7 +6,7 @@ from datetime import datetime
 
 import pytest
 
-from swarm.commands.events import instant_of, span_of
+from swarm.commands.diagnostics.events import instant_of, span_of
 
 NOW = datetime(2026, 1, 31, 9, 30).timestamp()
 

@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve, field, frozen
 
 from swarm.commands import networks
-from swarm.commands.context import Context
+from swarm.commands.common.context import Context
 from swarm.model.objects import Network
 from swarm.wire.messages.networks import (
     CreateNetwork,

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 from attrs import evolve, field, frozen
 
-from swarm.commands import progress, secrets
-from swarm.commands.context import Context
-from swarm.commands.progress import Wait
+from swarm.commands import secrets
+from swarm.commands.common import progress
+from swarm.commands.common.context import Context
+from swarm.commands.common.progress import Wait
 from swarm.model.ids import FileNumber, ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec

@@ -11,7 +11,7 @@ import attrs
 import pytest
 
 import swarm
-from swarm.commands.context import read_secret
+from swarm.commands.common.context import read_secret
 
 PUBLIC = {
     "root_certificate", "root_pem", "certificate_pem", "pem", "csr_pem", "number", "query", "raw",

@@ -7,8 +7,8 @@ from typing import Any, cast
 
 import pytest
 
-from swarm.commands import progress
-from swarm.commands.progress import RESUBSCRIBE_MAX, Display, Wait
+from swarm.commands.common import progress
+from swarm.commands.common.progress import RESUBSCRIBE_MAX, Display, Wait
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 

@@ -14,9 +14,9 @@ from typing import Any
 import attrs
 from attrs import evolve, frozen
 
+from swarm.commands.compose.source.coercion import elsewhere
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.text import ComposeError
-from swarm.commands.compose.source.typed import elsewhere
 from swarm.commands.compose.stack import Stack, read_stack
 from swarm.model.specs import FileUse, Mount
 from tests.compose.draw import DIRECTORY, ENVIRONMENT, Case

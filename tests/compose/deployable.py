@@ -11,17 +11,17 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from swarm.actors.control.permissions import permit
+from swarm.actors.control.user_permissions import permit
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import Stack, read_stack
 from swarm.model.changes import Create
 from swarm.model.objects import Network
-from swarm.model.people import Access, Person
 from swarm.model.specs import ContainerSpec
+from swarm.model.users import Access, Person
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile
 from tests.plan.requests.world import World

@@ -8,12 +8,12 @@ from typing import Any, cast
 import pytest
 
 from swarm.actors.agent.description import Describer
-from swarm.actors.agent.tasks.driver_calls import describe_driver
-from swarm.actors.dispatcher.permitted import check_description
+from swarm.actors.agent.tasks.csi_calls import describe_driver
+from swarm.actors.dispatcher.permissions import check_description
 from swarm.csi.errors import CallError
 from swarm.csi.unary import ANSWER_BYTES_MAX
 from swarm.model.specs import DriverDescription, NodeDescription, Topology
-from swarm.ports.storage.volume_drivers import VolumeDrivers
+from swarm.ports.volumes.csi_plugins import VolumeDrivers
 from tests.csi.replay import make_response, replay
 
 

@@ -19,7 +19,7 @@ from typing import Any
 
 from attrs import frozen
 
-from swarm.model.addresses.mesh import TUNNEL_DEVICES
+from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
 from tests.executors.docker.machines import WORLD, Machine, wired
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from swarm.model.addresses.mesh import DEVICE
+from swarm.model.addresses.published_ports import DEVICE
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE
 from tests.dataplane.lab import NODES, QUICK, Lab

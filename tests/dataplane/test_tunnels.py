@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from swarm.model.addresses.mesh import DEVICE, TUNNEL_DEVICES
+from swarm.model.addresses.published_ports import DEVICE, TUNNEL_DEVICES
 from swarm.testing.daemons import wait_until
 from tests.dataplane.lab import ENOUGH, Lab
 

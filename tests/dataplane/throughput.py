@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Sequence
 
-from swarm.model.addresses.mesh import DEVICE, TUNNEL_PORTS
+from swarm.model.addresses.published_ports import DEVICE, TUNNEL_PORTS
 from tests.dataplane.lab import Lab, lab
 from tests.executors.docker.machines import why_not
 

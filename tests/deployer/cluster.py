@@ -17,8 +17,8 @@ from attrs import evolve
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.api import ControlApi
-from swarm.actors.control.permissions import Gate
 from swarm.actors.control.secrets.api import FilesApi
+from swarm.actors.control.user_permissions import Gate
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.ca.identity import Peer, PeerRole
 from swarm.model.addresses.subnets import POOLS
@@ -26,7 +26,7 @@ from swarm.model.changes import Group, GroupResult, Update
 from swarm.model.events import Event
 from swarm.model.ids import RaftId, ServiceId
 from swarm.model.objects import Task
-from swarm.model.people import Access, Person
+from swarm.model.users import Access, Person
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -24,10 +24,10 @@ from swarm.executors.docker.config import container_config, volumes_to_make
 from swarm.executors.template import expand_file, expand_workload
 from swarm.model.ids import NodeId, RevisionNumber, Slot, TaskId
 from swarm.model.objects import ClusterFile, Service
-from swarm.model.shares import login_of, named_shares, with_login
 from swarm.model.specs import NEWEST, ContainerSpec, FileUse, GlobalJob, Measure, Mount, ReplicatedJob
 from swarm.model.states import MountType
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.network_shares import login_of, named_shares, with_login
 
 STACK = "shop"
 """The deployer's only stack."""

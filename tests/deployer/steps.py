@@ -26,7 +26,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FailureAction, MountType, NetworkMode, PidMode, PublishMode, TaskState
 from swarm.wire.messages.control import CreateService, GetService, RemoveService, UpdateService
-from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile
 from tests.deployer.cluster import ADMIN, DEPLOYER, Cluster, open_cluster

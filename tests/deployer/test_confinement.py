@@ -16,9 +16,9 @@ from swarm.model.ids import RevisionNumber
 from swarm.model.specs import DriverVolumeSpec, Mount, NetworkUse, Port
 from swarm.model.states import FileKind
 from swarm.wire.messages.control import RemoveService, RollbackService
-from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.wire.messages.cron_runs import StartRun
+from swarm.wire.messages.csi_volumes import CreateDriverVolume
 from swarm.wire.messages.networks import CreateNetwork, RemoveNetworks
-from swarm.wire.messages.runs import StartRun
 from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
 from swarm.wire.messages.volumes import RemoveVolumes
 from tests.deployer.cluster import ADMIN

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from swarm.docker_api.came import Came
 from swarm.docker_api.cluster import SETTINGS as CLUSTER_FIELDS
 from swarm.docker_api.cluster import read_root, read_settings
-from swarm.docker_api.entering import read_founding, read_joining
 from swarm.docker_api.fields.service import BLANK, read_service, show_service
 from swarm.docker_api.files import read_file
+from swarm.docker_api.init_join import read_founding, read_joining
+from swarm.docker_api.json_field import Came
 from swarm.docker_api.network_json import read_network
 from swarm.docker_api.node_json import read_node
 from swarm.model.specs import ClusterSettings, ContainerSpec, Mount, NodeSpec, RaftSettings, ServiceSpec, TaskSpec

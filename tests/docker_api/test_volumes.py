@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.docker_api.volume_json import read_volume, volume_json
-from swarm.model.driver_volumes import Claim, DriverVolume
+from swarm.docker_api.csi_volume_json import read_volume, volume_json
 from swarm.model.ids import NodeId
 from swarm.model.specs import DriverVolumeSpec, Topology
 from swarm.model.states import Availability, ClaimStep, Sharing, VolumeScope, VolumeStep
+from swarm.model.volumes.csi import Claim, DriverVolume
 from swarm.runtime.errors import SwarmError
 
 SPEC = DriverVolumeSpec(

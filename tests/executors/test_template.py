@@ -27,7 +27,7 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import FileKind
-from swarm.model.template_text import TemplateError, expand
+from swarm.model.text.templates import TemplateError, expand
 
 
 def workload(runtime: RuntimeSpec, slot: int = 3) -> Workload:

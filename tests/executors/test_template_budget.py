@@ -16,7 +16,7 @@ from swarm.executors.base import ExecutorError
 from swarm.model.rules.limits import PLACEHOLDERS_MAX
 from swarm.model.specs import ContainerSpec, FileUse, Mount, ProcessSpec, RuntimeSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
-from swarm.model.template_text import CHARACTERS_MAX, Budget, TemplateError, TemplateLimitError, expand
+from swarm.model.text.templates import CHARACTERS_MAX, Budget, TemplateError, TemplateLimitError, expand
 from tests.executors.test_template import CONFIG, SECRET, VALUES, rendered, workload
 
 

@@ -20,9 +20,9 @@ from swarm.commands.compose.stack import read_stack
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.demux import Demultiplexer
 from swarm.executors.docker.engine_events import parse_event
-from swarm.executors.docker.pulls import parse_auth
-from swarm.executors.process.marks import Mark, decode_marks, encode_marks
+from swarm.executors.docker.image_pulls import parse_auth
 from swarm.executors.process.record import parse_record
+from swarm.executors.process.time_marks import Mark, decode_marks, encode_marks
 from swarm.model.changes import Create
 from swarm.model.codec.changes import decode_groups, decode_objects, encode_groups, encode_objects
 from swarm.model.codec.plain import PlainError

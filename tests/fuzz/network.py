@@ -14,12 +14,12 @@ from swarm.actors.networks import dns
 from swarm.ca import certificates as pki
 from swarm.ca.identity import PeerRole
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, TokenError, new_token, parse_token
-from swarm.docker_api.came import Came
 from swarm.docker_api.cluster import read_settings
-from swarm.docker_api.entering import read_founding, read_joining
 from swarm.docker_api.fields.service import BLANK, read_service
 from swarm.docker_api.files import read_file
 from swarm.docker_api.filters import read_any_filters
+from swarm.docker_api.init_join import read_founding, read_joining
+from swarm.docker_api.json_field import Came
 from swarm.docker_api.network_json import read_network
 from swarm.docker_api.node_json import read_node
 from swarm.http.exchange import Exchange, Limits, Owed

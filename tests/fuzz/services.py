@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import trio
 
-from swarm.actors.agent.measuring import PAGE_BYTES_MAX, number_in
+from swarm.actors.agent.usage import PAGE_BYTES_MAX, number_in
 from swarm.ca import certificates as pki
 from swarm.ca import cfssl
 from swarm.ca.identity import PeerRole
@@ -19,10 +19,10 @@ from swarm.commands.services.scaling import with_scaling
 from swarm.csi import protobuf
 from swarm.csi.errors import CallError
 from swarm.csi.methods import METHODS
-from swarm.docker_api.volume_json import read_volume
+from swarm.docker_api.csi_volume_json import read_volume
 from swarm.executors import template
 from swarm.executors.base import ExecutorError, Workload
-from swarm.model.crontab import times_of
+from swarm.model.cron.crontab import times_of
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.rules.validate import problems
 from swarm.model.specs import (
@@ -40,7 +40,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind
 from swarm.plan.autoscale import PERIOD_S, Figure, decide
-from swarm.plan.runs.due import next_due
+from swarm.plan.cron.due import next_due
 from swarm.runtime.errors import SwarmError
 from tests.csi.replay import make_response, replay
 from tests.fuzz.network import LEAF, NOW, REQUEST, ROOT

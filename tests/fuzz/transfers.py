@@ -19,9 +19,9 @@ from typing import Final
 import msgpack
 
 from swarm.ports.storage import disk, tar_archives
-from swarm.ports.storage.tree_copy import DIGEST_BYTES, CopyBroken
-from swarm.ports.storage.tree_manifest import BadManifest, ManifestReader
-from swarm.ports.storage.tree_receiver import Receiver
+from swarm.ports.volumes.tree_copy import DIGEST_BYTES, CopyBroken
+from swarm.ports.volumes.tree_manifest import BadManifest, ManifestReader
+from swarm.ports.volumes.tree_receiver import Receiver
 from tests.fuzz.trial import Decoder
 
 _CHECKSUM: Final = slice(148, 156)

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from swarm.model.volume_markers import DirectoryRole
+from swarm.model.volumes.markers import DirectoryRole
 from swarm.plan.volumes.node_rules import decode_marker
-from swarm.ports.storage.volume_procedures import marker_name
-from swarm.ports.storage.volume_storage import DATA
+from swarm.ports.volumes.procedures import marker_name
+from swarm.ports.volumes.storage import DATA
 from swarm.testing.daemons import local_cluster, wait_until
 from tests.executors.docker.machines import machines
 from tests.integration.test_networks import IMAGE, Spread

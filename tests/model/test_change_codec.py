@@ -18,7 +18,7 @@ from swarm.model.codec.columns import codec_of
 from swarm.model.codec.plain import PlainError
 from swarm.model.ids import id_from_bytes
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task, TaskStatus, Volume
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import ContainerSpec, FileUse, GenericResource, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, TaskState
 from tests.examples import examples

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.model.quote import quoted
 from swarm.model.rules.network_rules import ALIASES_MAX, NETWORKS_OF_TASK_MAX
 from swarm.model.rules.validate import problems
 from swarm.model.specs import (
@@ -18,6 +17,7 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import NetworkMode
+from swarm.model.text.quote import quoted
 
 CONTAINER = ContainerSpec("nginx")
 

@@ -8,7 +8,7 @@ from attrs import evolve
 from swarm.model.changes import Advance, Assign, Change, Create, Delete, GroupRefusal, Kind, RefusalCode, Update
 from swarm.model.events import Event
 from swarm.model.objects import NEW_STATUS, Cluster, Node, Revision, Service, Task, TaskStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import (
     GenericResource,
     Port,

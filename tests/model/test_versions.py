@@ -8,9 +8,9 @@ from attrs import evolve
 from swarm.model.changes import Create
 from swarm.model.ids import Instant, RevisionNumber, ServiceId
 from swarm.model.objects import Revision
-from swarm.model.people import Quota
 from swarm.model.specs import Autoscale, ContainerSpec, Dependency, Port, Schedule, ServiceSpec, TaskSpec
 from swarm.model.states import EndpointMode, PublishMode
+from swarm.model.users import Quota
 from swarm.model.versions import (
     ACCESS_CONTROL,
     AT_MOST_ONE,
@@ -23,7 +23,7 @@ from swarm.model.versions import (
     spec_version,
 )
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.people import WritePerson
+from swarm.wire.messages.users import WritePerson
 
 SPEC = ServiceSpec("web", TaskSpec(ContainerSpec("nginx", devices=("/dev/fuse:/dev/fuse:rwm",))))
 

@@ -10,7 +10,7 @@ from swarm.model.objects import ManagerStatus
 from swarm.model.specs import ReplicatedJob
 from swarm.model.states import NodeState
 from swarm.plan.drills import Course, ServiceCourse, obstacles, why_no_quorum
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from tests.plan.world import World, planners, spec
 
 

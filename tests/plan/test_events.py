@@ -13,7 +13,7 @@ from swarm.model.limited_tokens import LimitedToken
 from swarm.model.objects import ClusterFile, JoinTokens, ManagerLock, Network, ProgramNote
 from swarm.model.specs import ClusterSettings, Replicated, ReplicatedJob, UpdateConfig
 from swarm.model.states import Availability, FailureAction, FileKind, NodeState, Role
-from swarm.plan.narration import KINDS, ClusterEvent, events_of, past_events
+from swarm.plan.cluster_events import KINDS, ClusterEvent, events_of, past_events
 from tests.plan.world import World, spec
 
 

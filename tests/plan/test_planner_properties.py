@@ -1,6 +1,6 @@
 """Properties of the planners one by one: never above what the order allows, never below what is promised, at rest on one's own
 result, the same from any leader. What holds of whole services under disturbances is in `services/test_properties.py`, the
-scheduler's twin in `schedule/test_spread.py`, the twins of liveness, roles, assignments and task steps in their files.
+scheduler's twin in `scheduler/test_spread.py`, the twins of liveness, roles, assignments and task steps in their files.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder
 from swarm.plan.reap import Reaper
-from swarm.plan.schedule.enforce import ConstraintEnforcer, Watched
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.enforce import ConstraintEnforcer, Watched
+from swarm.plan.scheduler.planner import Scheduler
 from tests.examples import examples
-from tests.plan.schedule import world as schedule_world
+from tests.plan.scheduler import world as schedule_world
 from tests.plan.services.test_properties import CALM, CHANGES, MACHINES, TROUBLE, Action, Player, actions, declared
 from tests.plan.world import CountingIds, World, nothing_to_do, planners, preview, spec
 

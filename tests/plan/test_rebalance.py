@@ -39,7 +39,7 @@ from swarm.plan.rebalance import (
     may_move,
     most_an_hour,
 )
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.slices import in_one_go
 from tests.plan.world import World, planners, spec
 

@@ -24,11 +24,11 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, RestartCondition, TaskState, UpdateState
-from swarm.plan.nodes.departure import departure
-from swarm.plan.schedule.enforce import ConstraintEnforcer
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.nodes.removal import departure
+from swarm.plan.scheduler.enforce import ConstraintEnforcer
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner
-from tests.plan.schedule import world as schedule_world
+from tests.plan.scheduler import world as schedule_world
 from tests.plan.world import CountingIds, World, nothing_to_do, planners, service_progress, spec
 
 AT_ONCE = RestartPolicy(delay_s=0)

@@ -10,12 +10,12 @@ from attrs import evolve
 
 from swarm.model.changes import Advance, Change, Group, Update
 from swarm.model.ids import Instant, TaskId, Version
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.plan.base import Plan, Planner
 from swarm.plan.replay import GRACE_S, NOTHING, Replay, Replayed, decisions
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from tests.plan.world import CountingIds, World, planners, spec, started
 
 Log = list[tuple[Sequence[Group], Version]]

@@ -9,7 +9,7 @@ from swarm.model.changes import Delete, Kind
 from swarm.model.events import Event
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Service, Task, TaskStatus
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import (
     GenericResource,
     Global,
@@ -22,10 +22,10 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FailureAction, NodeState, Origin, RestartCondition, TaskState, UpdateState
 from swarm.model.store.store import Store
-from swarm.plan.schedule.filters import Filter
+from swarm.plan.scheduler.filters import Filter
 from swarm.plan.services.orchestrator import Orchestrator
 from tests.plan.invariants import check
-from tests.plan.schedule import world as schedule_world
+from tests.plan.scheduler import world as schedule_world
 from tests.plan.world import World, nothing_to_do, planners, spec
 
 NEVER = RestartPolicy(RestartCondition.NONE, delay_s=0)

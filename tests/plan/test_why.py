@@ -7,7 +7,7 @@ from attrs import evolve
 from swarm.actors.control.services.why import NODES_SHOWN, service_why
 from swarm.model.specs import Global, Placement, ReplicatedJob, RestartPolicy, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskState
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.wire.messages.control import ServiceWhy
 from tests.plan.world import World, planners, spec
 

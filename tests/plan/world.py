@@ -17,7 +17,7 @@ from swarm.model.changes import Advance, Assign, Change, Create, Delete, Group, 
 from swarm.model.events import Event
 from swarm.model.ids import ClusterId, Ids, Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import (
     ClusterSettings,
     FileUse,
@@ -35,22 +35,22 @@ from swarm.model.states import Availability, FileKind, NodeState, TaskState, Upd
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
 from swarm.plan.base import Planner
+from swarm.plan.cron.planner import RunsPlanner
 from swarm.plan.nodes.assignments import as_sent
-from swarm.plan.nodes.departure import departure
-from swarm.plan.order.planner import OrderPlanner
-from swarm.plan.progress.preview import PlannedStep, preview_slices
+from swarm.plan.nodes.removal import departure
 from swarm.plan.progress.progress import progress_in_slices
-from swarm.plan.progress.rehearsal import Rehearsal
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.reap import Reaper
 from swarm.plan.requests.services import rollback_service, update_service
-from swarm.plan.runs.planner import RunsPlanner
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.services.revise import is_job
 from swarm.plan.slices import in_one_go
+from swarm.plan.start_order.planner import OrderPlanner
+from swarm.plan.what_if.dry_run import Rehearsal
+from swarm.plan.what_if.service_preview import PlannedStep, preview_slices
 from tests.plan.invariants import Author, Signed, check
 
 NOON = Instant(1_000_000.0)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarm.model.addresses.mesh import DEVICE
+from swarm.model.addresses.published_ports import DEVICE
 from swarm.model.ids import NodeNumber
 from swarm.plan.doctor.facts import KernelSetting, KernelTable, TableName
 from swarm.ports.network.arp import answering_gateways

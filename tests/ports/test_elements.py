@@ -14,12 +14,12 @@ pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 STORY = """
 import json, subprocess, trio
 from swarm.model.states import Protocol
-from swarm.plan.mesh.addresses import address_rules, content_of_services
-from swarm.plan.mesh.content import Family, content_of_port, transaction
-from swarm.plan.mesh.entries import Backend, PortMapping
-from swarm.plan.mesh.rules import content_of_nodes, rules
+from swarm.plan.published_ports.addresses import address_rules, content_of_services
+from swarm.plan.published_ports.elements import Family, content_of_port, transaction
+from swarm.plan.published_ports.entries import Backend, PortMapping
+from swarm.plan.published_ports.rules import content_of_nodes, rules
 from swarm.ports.network.tools import LinkError
-from swarm.ports.packets.elements import change_elements
+from swarm.ports.published_ports.elements import change_elements
 
 def port(*nodes, protocol=Protocol.TCP):
     way = PortMapping(8080, 80, protocol)

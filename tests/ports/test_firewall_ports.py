@@ -9,11 +9,11 @@ from collections.abc import Iterator
 import pytest
 import trio
 
-from swarm.plan.mesh.forgotten import Target
-from swarm.ports.packets.flow_guard import TABLE, FlowGuard
-from swarm.ports.packets.flows import forget
-from swarm.ports.packets.reservations import Reservations
-from swarm.ports.packets.rule_news import RuleNews
+from swarm.plan.published_ports.stale_flows import Target
+from swarm.ports.published_ports.flow_guard import TABLE, FlowGuard
+from swarm.ports.published_ports.flows import forget
+from swarm.ports.published_ports.reservations import Reservations
+from swarm.ports.published_ports.table_watcher import RuleNews
 from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")

@@ -14,15 +14,15 @@ from swarm.model.ids import NodeNumber
 from swarm.ports.network import machine_net, netlink, tools
 from swarm.ports.network.links import Devices
 from swarm.ports.network.tools import LinkError
-from swarm.ports.packets import machine_settings, mesh_links, system_plane
-from swarm.ports.packets.data_plane import MeshPlace
-from swarm.ports.packets.mesh_firewalls import MeshFirewalls
-from swarm.ports.packets.reservations import Reservations
-from swarm.ports.packets.wireguard import WireGuard
+from swarm.ports.published_ports import machine_settings, mesh_links, system_plane
+from swarm.ports.published_ports.data_plane import MeshPlace
+from swarm.ports.published_ports.mesh_firewalls import MeshFirewalls
+from swarm.ports.published_ports.reservations import Reservations
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, own_usage, processes
 from swarm.ports.system.kernel_tables import kernel_tables
-from swarm.ports.system.process_room import ProcessRoom
+from swarm.ports.system.pid_capacity import ProcessRoom
+from swarm.ports.wireguard import WireGuard
 
 TEXTS = (
     b"",

@@ -11,7 +11,7 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.specs import NodeDescription
 from swarm.model.store.node_names import author_name
-from swarm.ports.system.login import login_of
+from swarm.ports.system.login_user import login_of
 from tests.plan.requests.world import World
 
 GONE = 2**22 + 1

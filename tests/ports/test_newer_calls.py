@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from swarm.ports.system.newer_calls import memory_file, pidfd_open, pidfd_send_signal, spawn_session
+from swarm.ports.system.syscalls import memory_file, pidfd_open, pidfd_send_signal, spawn_session
 
 
 @pytest.fixture(params=["Python has them", "Python lacks them"], autouse=True)

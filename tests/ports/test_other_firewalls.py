@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
-from swarm.ports.packets.other_firewalls import READ_EVERY
+from swarm.ports.published_ports.other_firewalls import READ_EVERY
 from swarm.testing.daemons import wait_until
+from tests.ports.scenarios import tell
 from tests.ports.spaces import Space, new_space
-from tests.ports.stories import tell
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 

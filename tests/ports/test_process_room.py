@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm.ports.system.cgroups import Hierarchy
-from swarm.ports.system.process_room import ProcessRoom, process_room
+from swarm.ports.system.pid_capacity import ProcessRoom, process_room
 
 
 @pytest.fixture

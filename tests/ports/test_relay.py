@@ -15,12 +15,12 @@ import trio
 import trio.testing
 
 from swarm.model.ids import NodeNumber
-from swarm.plan.mesh.content import Map
+from swarm.plan.published_ports.elements import Map
 from swarm.ports.network.free_ports import free_port
-from swarm.ports.packets.data_plane import MeshPlace
-from swarm.ports.packets.relay import Relay
-from swarm.ports.packets.relay_plane import RelayPlane
-from swarm.ports.packets.relay_process import RelayProcess
+from swarm.ports.published_ports.data_plane import MeshPlace
+from swarm.ports.published_ports.relay import Relay
+from swarm.ports.published_ports.relay_plane import RelayPlane
+from swarm.ports.published_ports.relay_process import RelayProcess
 from swarm.ports.system import processes
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(60)]

@@ -17,24 +17,25 @@ from swarm.executors.docker.cluster_networks.config import guard_rules, tunnel_n
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import NodeNumber, ServiceId
 from swarm.model.states import Protocol
-from swarm.plan.mesh.addresses import address_rules, content_of_services, without_address_rules
-from swarm.plan.mesh.content import USUAL, Content, Family, content_of_port, transaction
-from swarm.plan.mesh.entries import Backend, PortMapping
-from swarm.plan.mesh.marks import DOCKER_TABLE, docker_rules, ipv6_rules
-from swarm.plan.mesh.rules import content_of_nodes, rules, without_rules
+from swarm.plan.published_ports.addresses import address_rules, content_of_services, without_address_rules
+from swarm.plan.published_ports.elements import USUAL, Content, Family, content_of_port, transaction
+from swarm.plan.published_ports.entries import Backend, PortMapping
+from swarm.plan.published_ports.marks import DOCKER_TABLE, docker_rules, ipv6_rules
+from swarm.plan.published_ports.rules import content_of_nodes, rules, without_rules
+from swarm.ports import wireguard
 from swarm.ports.network.links import inet_rules
-from swarm.ports.packets import machine_settings, wireguard
+from swarm.ports.published_ports import machine_settings
 from tests.ports.spaces import Space, new_space
 
 LAB = Path(os.environ.get("SWARM_LAB", ".lab")).absolute()
 TREES = sorted(tree.parents[2] for tree in LAB.glob("trees/*/usr/sbin/nft"))
 COVERED = {
     "executors/docker/cluster_networks/config.py",
-    "plan/mesh/addresses.py",
-    "plan/mesh/marks.py",
-    "plan/mesh/rules.py",
-    "ports/packets/machine_settings.py",
-    "ports/packets/wireguard.py",
+    "plan/published_ports/addresses.py",
+    "plan/published_ports/marks.py",
+    "plan/published_ports/rules.py",
+    "ports/published_ports/machine_settings.py",
+    "ports/wireguard.py",
 }
 ENTER = 'mount --rbind /dev "$0/dev" && mount --rbind /proc "$0/proc" && exec chroot "$0" /usr/sbin/nft "$@"'
 """With `/dev/stdin`, which some versions open."""

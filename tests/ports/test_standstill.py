@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.ports.system.standstill import family, stand_still
+from swarm.ports.system.freeze import family, stand_still
 
 
 def state(process: int) -> str:

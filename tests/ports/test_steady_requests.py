@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from swarm.ports.network.steady_requests import Asked, asking
+from swarm.ports.network.port_monitor import Asked, asking
 
 pytestmark = pytest.mark.integration
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from swarm.plan.mesh.addresses import address_rules
+from swarm.plan.published_ports.addresses import address_rules
+from tests.ports.scenarios import tell
 from tests.ports.spaces import Space, new_space
-from tests.ports.stories import tell
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 
@@ -95,7 +95,7 @@ assert "fd00::3" in run("bridge fdb show dev swarm-mesh")
 )
 @pytest.mark.needs("wg")
 def test_a_machine_whose_own_network_has_the_mesh_addresses_is_left_alone(space: Space, use: str) -> None:
-    tunnels = "from swarm.ports.packets.wireguard import WireGuard\nsaid = await WireGuard().why_not()\n"
+    tunnels = "from swarm.ports.wireguard import WireGuard\nsaid = await WireGuard().why_not()\n"
     tell(space, f"await plane.try_out()\nassert not plane.why_not\n{tunnels}assert '10.127' not in said")
     space.run("ip", "link", "add", "lan", "type", "bridge")
     space.run("ip", "link", "set", "lan", "up")
@@ -178,7 +178,7 @@ def test_datagrams_of_a_sender_who_was_there_first_arrive(space: Space) -> None:
         """
 import socket
 from swarm.model.states import Protocol
-from swarm.plan.mesh.forgotten import forgotten_targets
+from swarm.plan.published_ports.stale_flows import forgotten_targets
 key, places = "udp . 8000", ("198.18.0.1", "127.0.0.1", "198.19.0.1", "198.19.0.5")
 leads = {(Map.PORTS, key): "goto pick-1", (Map.TASKS, f"{key} . 0x420000"): "198.18.0.1 . 9000"}
 task, *senders = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in (0, *places)]
@@ -270,8 +270,8 @@ def test_a_machine_that_refuses_the_rules_or_the_device_answers_by_a_relay_until
         space,
         f"""
 from pathlib import Path
-from swarm.ports.packets import mesh_links
-from swarm.ports.packets.machine_plane import MachinePlane
+from swarm.ports.published_ports import mesh_links
+from swarm.ports.published_ports.machine_plane import MachinePlane
 await plane.end()
 own = Path({str(own)!r})
 own.write_text({f"#!/bin/sh{chr(10)}{REFUSING[tool]}{chr(10)}"!r})

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from swarm.ports import probes, threads
 from swarm.ports.network.host_names import PatientResolver, address_of_host
 from swarm.ports.network.tools import LinkError, start_tool
-from swarm.ports.worker import Worker
+from swarm.ports.worker_thread import Worker
 
 
 async def test_a_thread_that_the_machine_refuses_is_waited_for(

@@ -19,7 +19,10 @@ import pytest
 from typer.main import get_command
 
 from swarm.cli import app
-from swarm.commands import drill, images, importing, rebalance
+from swarm.commands.cluster import rebalance
+from swarm.commands.diagnostics import drill
+from swarm.commands.docker import import_services
+from swarm.commands.images import images
 from swarm.commands.local import log, replay
 from swarm.commands.stacks import stack
 from swarm.executors.docker.connection.engine import Engine
@@ -28,9 +31,9 @@ from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.store.store import Store
 from swarm.plan.drills import DrillReport
-from swarm.plan.images.logins import LABEL as REGISTRY_LABEL
+from swarm.plan.images.registry_credentials import LABEL as REGISTRY_LABEL
 from swarm.plan.replay import Replayed
-from swarm.ports.storage import logins
+from swarm.ports.storage import user_logins
 from swarm.wire import client
 from swarm.wire.messages.control import GetService
 from swarm.wire.messages.doctor import Examination
@@ -181,17 +184,17 @@ def local_samples(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     sample = SampleDaemon(0, {}).make_sample
     port = drill.Asked(NAME, NAME, 1)
     replacements: list[tuple[object, str, Callable[..., object]]] = [
-        (logins, "names", lambda: [NAME]),
-        (logins, "load", lambda name: logins.Login(name, NAME, NAME, (NAME,), 0.0, None)),
+        (user_logins, "names", lambda: [NAME]),
+        (user_logins, "load", lambda name: user_logins.Login(name, NAME, NAME, (NAME,), 0.0, None)),
         (log, "read", lambda _: (Store(), [SimpleNamespace(index=1)])),
         (log, "_described", lambda *_: [sample(log.LoggedEntry)]),
         (replay, "_replayed", lambda *_: [sample(Replayed)]),
         (Engine, "ask", lambda *_, **__: [{"stream": images.LOADED + NAME}]),
         (images, "offer", lambda *_, **__: SimpleNamespace(digest=NAME)),
-        (importing.OldSwarm, "__init__", lambda *_: None),
-        (importing.OldSwarm, "read", lambda _: None),
-        (importing, "moved", lambda _: []),
-        (importing._Import, "run", lambda *_: [sample(importing.ImportResult)]),
+        (import_services.OldSwarm, "__init__", lambda *_: None),
+        (import_services.OldSwarm, "read", lambda _: None),
+        (import_services, "moved", lambda _: []),
+        (import_services._Import, "run", lambda *_: [sample(import_services.ImportResult)]),
         (drill, "_ports", lambda *_: [port]),
         (drill.Asked, "succeeds", lambda _: True),
         (drill, "pause", lambda _: None),

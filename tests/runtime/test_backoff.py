@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.runtime.backoff import Backoff, growing_pause_s
+from swarm.backoff import Backoff, growing_pause_s
 
 
 def test_a_pause_doubles_up_to_its_most_however_often_something_fails() -> None:

@@ -14,7 +14,7 @@ from swarm.executors.base import Workload
 from swarm.model.specs import Mount
 from swarm.model.states import MountType
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.volume_drivers import Place
+from swarm.ports.volumes.csi_plugins import Place
 from swarm.testing.executor import SimulatedTask
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.net import Life

@@ -15,13 +15,13 @@ from swarm.actors.control.audit import WORKER_BURST
 from swarm.actors.exec.exec import Exec
 from swarm.actors.store.messages import ProposeChanges
 from swarm.actors.store.store import StoreActor
-from swarm.executors.programs import Copy, Program
+from swarm.executors.exec import Copy, Program
 from swarm.model.audit import AuditRecord, AuditResult, Retention
 from swarm.model.changes import Update
 from swarm.model.ids import Instant, NodeId
-from swarm.model.people import Access
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, Role
+from swarm.model.users import Access
 from swarm.plan.audit.backlog import BURST
 from swarm.plan.audit.query import AuditQuery
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -30,15 +30,15 @@ from swarm.wire.local_link import link_over
 from swarm.wire.messages.audit import ReadAudit, SubmitRecords
 from swarm.wire.messages.control import CreateService, GetService, GetToken, ListServices, RemoveService, UpdateService
 from swarm.wire.messages.events import FollowEvents
+from swarm.wire.messages.exec import RunProgram
 from swarm.wire.messages.images import GetImageOrigin
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.node import StopNode
-from swarm.wire.messages.people import LogIn, RemovePeople
-from swarm.wire.messages.programs import RunProgram
 from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
+from swarm.wire.messages.users import LogIn, RemovePeople
 from swarm.wire.messages.volumes import SetCopies
 from tests.actors.engine_api.clients import docker
-from tests.actors.engine_api.people.laptops import log_in
+from tests.actors.engine_api.users.laptops import log_in
 
 ASK_S = 10.0
 

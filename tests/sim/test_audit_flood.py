@@ -8,18 +8,18 @@ import pytest
 import trio
 
 from swarm.actors.exec.exec import Exec
-from swarm.executors.programs import Copy
+from swarm.executors.exec import Copy
 from swarm.model.audit import AuditResult, Retention
-from swarm.model.people import Access
 from swarm.model.states import FileKind
 from swarm.model.store import audit_table
+from swarm.model.users import Access
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.people import RenewLogin
-from swarm.wire.messages.programs import RunProgram
+from swarm.wire.messages.exec import RunProgram
 from swarm.wire.messages.secrets import CreateFile
-from tests.actors.engine_api.people.laptops import log_in
+from swarm.wire.messages.users import RenewLogin
+from tests.actors.engine_api.users.laptops import log_in
 from tests.sim.test_audit import ASK_S, build_spec, read_log
 
 LIMIT = 15

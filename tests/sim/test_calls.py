@@ -11,7 +11,7 @@ from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService, FollowLogs, GetService, ListRevisions, TakeBackup, WatchService
 from swarm.wire.messages.node import GetNodeStatus
 from tests.sim.intruder import FORBIDDEN, intruder
-from tests.sim.plots import begun, change, holds, leader_of, spec_of
+from tests.sim.scenario_helpers import begun, change, holds, leader_of, spec_of
 
 
 def test_what_a_worker_and_strangers_may_not_send_reaches_nobody() -> None:

@@ -13,7 +13,7 @@ from swarm.testing.sim.disk import SimFiles
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetNode, UpdateNode
 from swarm.wire.messages.node import GetNodeStatus
-from tests.sim.plots import begun, change, change_node, holds, holds_for_clients, leader_of, spec_of
+from tests.sim.scenario_helpers import begun, change, change_node, holds, holds_for_clients, leader_of, spec_of
 
 
 def test_the_disk_of_the_leader_fills_up() -> None:

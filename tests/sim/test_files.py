@@ -24,7 +24,7 @@ from swarm.wire.messages.secrets import (
     UpdateFile,
 )
 from tests.sim.plants.files import newcomers, powerless
-from tests.sim.plots import holds, is_updated, leader_of, spec_of
+from tests.sim.scenario_helpers import holds, is_updated, leader_of, spec_of
 
 SECRET, CONFIG = FileKind.SECRET, FileKind.CONFIG
 

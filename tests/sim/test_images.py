@@ -12,7 +12,7 @@ from swarm.testing.world import World
 from swarm.wire.messages.control import RollbackService
 from swarm.wire.messages.images import PruneAllImages
 from tests.sim.plants.images import DELETED_S, check, deploy, pruned_in_trouble
-from tests.sim.plots import holds
+from tests.sim.scenario_helpers import holds
 
 
 @pytest.mark.parametrize("seed", ["1"])

@@ -11,7 +11,16 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetNode, ListNodes, UpdateNode
 from swarm.wire.messages.node import GetNodeStatus
-from tests.sim.plots import begun, change, change_node, holds, holds_for_clients, is_updated, leader_of, spec_of
+from tests.sim.scenario_helpers import (
+    begun,
+    change,
+    change_node,
+    holds,
+    holds_for_clients,
+    is_updated,
+    leader_of,
+    spec_of,
+)
 
 ORDERLY_WRITE_S_MAX = 0.25
 """A read and a write around a handover; an election takes longer."""

@@ -21,7 +21,7 @@ from swarm.wire.routing.links import open_links
 from tests.actors.engine_api.clients import docker
 from tests.actors.web.clients import get
 from tests.sim.intruder import Deaf
-from tests.sim.plots import begun, change_node, holds
+from tests.sim.scenario_helpers import begun, change_node, holds
 from tests.sim.storm.locking import lose_key, rotate, set_autolock
 
 

@@ -10,7 +10,7 @@ from swarm.testing.sim_node import running_on
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetService
 from swarm.wire.messages.node import GetNodeStatus
-from tests.sim.plots import begun, change, holds, holds_for_clients, leader_of, spec_of
+from tests.sim.scenario_helpers import begun, change, holds, holds_for_clients, leader_of, spec_of
 
 
 async def are_three(world: World) -> None:

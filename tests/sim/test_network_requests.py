@@ -11,7 +11,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, GetService, ListRevisions, RemoveService, UpdateService
 from swarm.wire.messages.networks import CreateNetwork, InspectNetwork, ListNetworks, RemoveNetworks
-from tests.sim.plots import holds
+from tests.sim.scenario_helpers import holds
 
 
 def using(*networks: str) -> ServiceSpec:

@@ -27,7 +27,7 @@ from swarm.testing.sim.containers import ContainerController, SimulatedContainer
 from swarm.testing.sim_node import leader_of
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, RemoveService
-from tests.sim.plots import change, holds, is_updated, spec_of, until_done
+from tests.sim.scenario_helpers import change, holds, is_updated, spec_of, until_done
 
 BACKEND = Network("backend", 1, "10.64.0.0/16", subnet_ipv6="fd12:3456:789a:1::/64")
 

@@ -12,7 +12,7 @@ from swarm.runtime.errors import SwarmError
 from swarm.testing.executor import Script
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, ListNodes, RemoveNode
-from tests.sim.plots import (
+from tests.sim.scenario_helpers import (
     begun,
     change,
     change_node,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import trio
 
-from swarm.model.people import Access, Quota
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
+from swarm.model.users import Access, Quota
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.people import WritePerson
-from tests.actors.engine_api.people.laptops import log_in
-from tests.sim.plots import holds, leader_of
+from swarm.wire.messages.users import WritePerson
+from tests.actors.engine_api.users.laptops import log_in
+from tests.sim.scenario_helpers import holds, leader_of
 
 
 async def race_for_the_quota(world):

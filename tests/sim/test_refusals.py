@@ -8,16 +8,16 @@ import pytest
 import trio
 
 from swarm.actors.exec import exec
-from swarm.executors.programs import Program
-from swarm.model.people import Access
+from swarm.executors.exec import Program
+from swarm.model.users import Access
 from swarm.plan.requests import services as writes
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import run_world
 from swarm.wire.messages.control import CreateService, FollowLogs
 from swarm.wire.messages.events import FollowEvents
-from swarm.wire.messages.people import RemovePeople, WritePerson
-from swarm.wire.messages.programs import RunProgram
-from tests.actors.engine_api.people.laptops import log_in
+from swarm.wire.messages.exec import RunProgram
+from swarm.wire.messages.users import RemovePeople, WritePerson
+from tests.actors.engine_api.users.laptops import log_in
 from tests.sim.test_audit import build_spec
 
 

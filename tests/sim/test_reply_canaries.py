@@ -11,14 +11,13 @@ import trio
 from attrs import evolve
 
 from swarm.actors.control.api import LOGIN_DROPPED
-from swarm.actors.control.permissions import RULES
+from swarm.actors.control.user_permissions import RULES
 from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
 from swarm.ca.credentials import Credentials
-from swarm.executors.programs import Program
+from swarm.executors.exec import Program
 from swarm.model.hidden import get_login
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Service
-from swarm.model.people import Access
 from swarm.model.specs import (
     ContainerSpec,
     DriverVolumeSpec,
@@ -30,6 +29,7 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import Availability, FileKind
+from swarm.model.users import Access
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
@@ -40,29 +40,29 @@ from swarm.testing.world import World
 from swarm.wire.codec import declaration, encode_reply
 from swarm.wire.messages import (
     control,
+    cron_runs,
+    csi_volumes,
     doctor,
-    driver_volumes,
     events,
-    foresight,
+    exec,
     images,
     names,
     networks,
     node,
     overview,
-    people,
-    programs,
     rebalance,
     roots,
-    runs,
     secrets,
     usage,
+    users,
     volumes,
+    what_if,
 )
 from swarm.wire.messages.docker import ConnectDocker
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import open_links
 from tests.sim.intruder import Deaf
-from tests.sim.plots import holds
+from tests.sim.scenario_helpers import holds
 from tests.sim.storm.features.base import actor_of
 from tests.sim.storm.features.users import _WithCertificate
 from tests.sim.test_networks import simulated_containers
@@ -98,10 +98,10 @@ def get_service(world: World, name: str) -> Service:
 async def log_in(world: World, access: Access) -> AsyncIterator[Link]:
     """Add a user, and connect from their machine to the manager that is not the leader."""
     name, stacks = access.name.lower(), ("shop",) if access is Access.DEPLOYER else ()
-    invitation = await ask_as_admin(world, people.WritePerson(name, access, stacks))
+    invitation = await ask_as_admin(world, users.WritePerson(name, access, stacks))
     entropy, clock = SeededEntropy(name), world.nodes["m1"].machine.clock
     key = new_key(entropy.bytes(KEY_RANDOM_BYTES))
-    issued = await ask_as_admin(world, people.LogIn(invitation.token, make_request(key)))
+    issued = await ask_as_admin(world, users.LogIn(invitation.token, make_request(key)))
     await trio.sleep(1)
     laptop = SimMachine(name, entropy, SimulatedMachine(), SimClock(clock.skew_s, clock.epoch_s))
     ports = SimPorts(laptop, world.network, world.level)
@@ -126,7 +126,7 @@ async def plant_canaries(world: World) -> None:
     disk = DriverVolumeSpec(
         "bank_disk", "disk", secrets={"key": "bank_canary_csi"}, mount_options=("password=canary-password",)
     )
-    await ask_as_admin(world, driver_volumes.CreateDriverVolume(disk))
+    await ask_as_admin(world, csi_volumes.CreateDriverVolume(disk))
     share = Mount("/share", driver_options={**SHARE, "credentials": BANK_KEY.name})
     inline = Mount("/inline", "bank_data", driver_options={**SHARE, "o": "addr=nas,password=canary-password"})
     old = FileUse(SECRET, "bank_canary_old")
@@ -151,8 +151,8 @@ async def plant_canaries(world: World) -> None:
 
 def list_reads(world: World) -> Iterator[Any]:
     store, node_id = world.checkers.store, world.nodes["m2"].node_id
-    yield from (people.WhoAmI(), node.GetNodeStatus(), control.GetCluster(), roots.GetRoot(), control.ListNodes())
-    yield people.RenewLogin(make_request(new_key(bytes(range(KEY_RANDOM_BYTES)))))
+    yield from (users.WhoAmI(), node.GetNodeStatus(), control.GetCluster(), roots.GetRoot(), control.ListNodes())
+    yield users.RenewLogin(make_request(new_key(bytes(range(KEY_RANDOM_BYTES)))))
     yield from (control.GetNode(node_id), control.WatchDrain(node_id), control.ListServices(), control.ListTasks())
     for service in store.services():
         name = service.spec.name
@@ -161,7 +161,7 @@ def list_reads(world: World) -> Iterator[Any]:
         yield from (control.GetTask(task.id) for task in [*store.tasks_of_service(service.id)][:1])
     yield from (names.GetNames(what) for what in ("service", "secret", "config", "volume"))
     yield from (events.FollowEvents(since=Instant(1.0)), overview.WatchCluster(), doctor.ExamineCluster())
-    yield from (foresight.Foresee(lost=(node_id,)), rebalance.PlanMoves(), images.ListImages(), usage.GetUsage(()))
+    yield from (what_if.Foresee(lost=(node_id,)), rebalance.PlanMoves(), images.ListImages(), usage.GetUsage(()))
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
     yield from (secrets.ListFiles(SECRET), secrets.ListFiles(CONFIG), secrets.InspectFile(SECRET, "shop_key"))
@@ -177,11 +177,11 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
             yield control.UpdateService(service.id, service.version, spec, plan_only)
     yield control.CreateService(ServiceSpec("shop_new", TaskSpec(ContainerSpec("app"))))
     yield from (control.RollbackService("shop_web"), control.RollbackService("shop_web", RevisionNumber(1)))
-    yield from (runs.StartRun("shop_job"), programs.RunProgram("shop_web", Program(("true",)), "session"))
+    yield from (cron_runs.StartRun("shop_job"), exec.RunProgram("shop_web", Program(("true",)), "session"))
     yield from (networks.CreateNetwork("shop_net"), networks.RemoveNetworks(("shop_net",)))
     yield volumes.SetCopies("shop_data", 1, may_create=True)
-    yield driver_volumes.CreateDriverVolume(DriverVolumeSpec("shop_disk", "disk"))
-    yield driver_volumes.UpdateDriverVolume("shop_disk", Availability.PAUSE)
+    yield csi_volumes.CreateDriverVolume(DriverVolumeSpec("shop_disk", "disk"))
+    yield csi_volumes.UpdateDriverVolume("shop_disk", Availability.PAUSE)
     yield volumes.RemoveVolumes(("shop_disk",), force=True)
     yield secrets.CreateFile(SECRET, "shop_new", b"new")
     yield from (secrets.UpdateFile(CONFIG, "shop_conf", b"two", plan_only=plan) for plan in (True, False))

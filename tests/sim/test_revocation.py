@@ -8,18 +8,18 @@ import trio
 from swarm.ca.certificates import make_request
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.confined import ConfinedWorkload
-from swarm.model.people import Access
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
+from swarm.model.users import Access
 from swarm.ports.network.net import DialError
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim.images import EngineHooks, SharingExecutor, SimMover, sharing_images
 from swarm.testing.sim.machine import SimMachine, simulated_executors
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, RemoveNode
-from swarm.wire.messages.people import LogIn, RenewLogin, WhoAmI, WritePerson
 from swarm.wire.messages.roots import RotateRoot
-from tests.actors.engine_api.people.laptops import Laptop, log_in
-from tests.sim.plots import holds
+from swarm.wire.messages.users import LogIn, RenewLogin, WhoAmI, WritePerson
+from tests.actors.engine_api.users.laptops import Laptop, log_in
+from tests.sim.scenario_helpers import holds
 
 ASK_S = 10.0
 

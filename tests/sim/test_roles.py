@@ -22,7 +22,16 @@ from swarm.model.states import FileKind, Role
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetNode, UpdateNode
-from tests.sim.plots import begun, change, change_node, holds, holds_for_clients, leader_of, manager_of, spec_of
+from tests.sim.scenario_helpers import (
+    begun,
+    change,
+    change_node,
+    holds,
+    holds_for_clients,
+    leader_of,
+    manager_of,
+    spec_of,
+)
 
 
 def test_everybody_is_promoted_and_demoted_again() -> None:

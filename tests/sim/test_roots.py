@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.plants.roots import replaced_in_trouble, replaced_while_one_is_away
-from tests.sim.plots import holds
+from tests.sim.scenario_helpers import holds
 
 
 @pytest.mark.parametrize("seed", ["1", "2", "3"])

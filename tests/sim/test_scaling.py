@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.plants.scaling import scaled_by_load
-from tests.sim.plots import holds
+from tests.sim.scenario_helpers import holds
 
 
 @pytest.mark.parametrize("seed", ["1", "2"])

@@ -13,7 +13,7 @@ from swarm.testing.tunnels import encrypt, tunnel_faults
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
 from tests.sim.plants.tunnels import EVERYWHERE, keys_are_replaced
-from tests.sim.plots import holds
+from tests.sim.scenario_helpers import holds
 from tests.sim.test_networks import boot, on_network
 
 

@@ -14,8 +14,8 @@ from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService, RemoveService
 from swarm.wire.messages.volumes import PruneDirectories
-from tests.sim.plots import change_node
 from tests.sim.runner import VOLUMES, Setting
+from tests.sim.scenario_helpers import change_node
 
 
 async def start_database(world: World, *, at_most_one: bool = False) -> SimVolumes:

@@ -10,7 +10,7 @@ import trio
 from swarm.actors.control.streams import overview
 from swarm.testing.world import World
 from swarm.wire.messages.overview import WatchCluster
-from tests.sim.plots import begun, change, holds, leader_of, spec_of
+from tests.sim.scenario_helpers import begun, change, holds, leader_of, spec_of
 
 
 def test_no_view_is_made_before_the_first_reader_or_after_the_last(monkeypatch: pytest.MonkeyPatch) -> None:

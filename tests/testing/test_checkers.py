@@ -16,7 +16,7 @@ from swarm.model.changes import Advance, Change, Create, Update
 from swarm.model.codec.changes import encode_groups
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Cluster, Node, NodeStatus, Revision, Service, Task, TaskStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import NodeSpec, Placement, ProcessSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.ports.entropy import SeededEntropy

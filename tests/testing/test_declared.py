@@ -8,7 +8,7 @@ from attrs import evolve
 from swarm.model.changes import Create, Update
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import (
     GenericResource,
     Global,
@@ -27,8 +27,8 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, NodeState, Origin, TaskState
 from swarm.model.store.store import Store
-from swarm.testing.checks.declared import unconverged
-from swarm.testing.checks.room import crowded, fits, overfull
+from swarm.testing.checks.capacity import crowded, fits, overfull
+from swarm.testing.checks.convergence import unconverged
 from swarm.testing.checks.updates import too_many_at_once
 
 HAS = Resources(nano_cpus=4, memory_bytes=8, generic=(GenericResource("gpu", 2, ("a", "b")),))

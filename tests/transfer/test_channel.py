@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair
 
-from swarm.model.volume_markers import Generation
+from swarm.model.volumes.markers import Generation
 from swarm.transfer import channel as frames
 from swarm.transfer import messages as api
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm.ca.identity import PeerRole
-from swarm.ports.storage.logins import Login, save
+from swarm.ports.storage.user_logins import Login, save
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire import relay
 from tests.wire.certs import TestCluster

@@ -22,7 +22,7 @@ from swarm.model.rules.external_ca import SIGNERS_MAX, URL_LENGTH_MAX, check_url
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.https import HttpsError
 from swarm.wire.signer import asks_as, issue
-from tests.ca.outside import answered, leaf, served, signed
+from tests.ca.external_ca import answered, leaf, served, signed
 
 NOW = Instant(time.time())  # OpenSSL reads the machine's clock
 SERIAL = bytes(pki.SERIAL_RANDOM_BYTES)

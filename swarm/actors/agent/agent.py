@@ -17,10 +17,8 @@ from attrs import evolve
 
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.description import Describer
-from swarm.actors.agent.entering import EnteredAgent
 from swarm.actors.agent.image_access import ImageAuthorizer
 from swarm.actors.agent.leases import LeaseKeeper
-from swarm.actors.agent.measuring import MeasuredTask, UsageKeeper
 from swarm.actors.agent.messages import (
     AgentStatus,
     DescribeAgain,
@@ -34,6 +32,7 @@ from swarm.actors.agent.messages import (
 )
 from swarm.actors.agent.reporter import GetStatuses, Reporter, SessionBegan, SessionEnded
 from swarm.actors.agent.session import ManagerFinder, SessionDown, SessionItemCame, SessionLoop, SessionUp
+from swarm.actors.agent.task_access import EnteredAgent
 from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
 from swarm.actors.agent.tasks.leftovers import StrayKeeper, discard, tasks_kept_by
 from swarm.actors.agent.tasks.logs import Readers
@@ -41,6 +40,7 @@ from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
 from swarm.actors.agent.tasks.operations import TaskPorts
 from swarm.actors.agent.tasks.supervisor import RuntimeFailed, TaskRemoved
 from swarm.actors.agent.tasks.tasks import AgentTasks
+from swarm.actors.agent.usage import MeasuredTask, UsageKeeper
 from swarm.executors.base import Executor, ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.model.ids import NodeId, TaskId

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 
 from attrs import field, frozen
 
-from swarm.actors.agent.tasks.mounted_volumes import VolumeKeeper
-from swarm.actors.agent.tasks.start_gate import StartGate
+from swarm.actors.agent.tasks.csi_mounts import VolumeKeeper
+from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.actors.networks.messages import NameServer
 from swarm.actors.pollers import Pollers
 from swarm.actors.tunnel.messages import Underlay
@@ -15,7 +15,7 @@ from swarm.executors.base import Executor, Workload
 from swarm.model.ids import NodeId
 from swarm.model.specs import NodeDescription
 from swarm.ports.network.host_names import AddressOf, address_of_host
-from swarm.ports.packets.data_plane import DataPlane
+from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.task_store import StoredTask
 
 

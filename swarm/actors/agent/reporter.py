@@ -14,13 +14,13 @@ from itertools import islice
 import trio
 from attrs import evolve, frozen
 
+from swarm.backoff import growing_pause_s
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.states import TaskState
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.task_store import TaskStore
 from swarm.runtime import Actor, ErrorCode, Message, Ref, Request, SwarmError, Turn, on
-from swarm.runtime.backoff import growing_pause_s
 from swarm.wire.messages.dispatcher import ReportStatus, TaskReport
 
 log = logging.getLogger("swarm.reporter")

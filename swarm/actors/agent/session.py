@@ -13,11 +13,11 @@ import trio
 from attrs import frozen
 
 from swarm.actors.agent.description import Describer
+from swarm.backoff import Backoff
 from swarm.model.ids import NodeId
 from swarm.model.specs import NodeDescription
 from swarm.ports.entropy import Entropy
 from swarm.runtime import ErrorCode, Inlet, Message, Ref, SwarmError
-from swarm.runtime.backoff import Backoff
 from swarm.wire.messages.dispatcher import (
     COPY_DETAIL,
     MANAGER_DETAIL,

@@ -18,28 +18,27 @@ from attrs import evolve
 from swarm.actors.context import ManagerContext
 from swarm.actors.control import views
 from swarm.actors.control.cluster.cluster_api import ClusterApi
-from swarm.actors.control.foresight import ForesightApi
 from swarm.actors.control.nodes_api import NodesApi
-from swarm.actors.control.replies import restore_hidden
 from swarm.actors.control.requests import Read
 from swarm.actors.control.services.why import service_why, with_scaling
 from swarm.actors.control.slices import in_slices
 from swarm.actors.control.streams.event_watch import follow_events
 from swarm.actors.control.streams.overview import follow_cluster
 from swarm.actors.control.streams.progress import follow_service
+from swarm.actors.control.user_replies import restore_hidden
 from swarm.actors.control.volumes_api import VolumesApi
-from swarm.actors.unshown import shown
+from swarm.actors.control.what_if import ForesightApi
+from swarm.actors.render_fallback import shown
 from swarm.executors import template
+from swarm.model.canonical_form import as_stored
 from swarm.model.changes import Create, Group, Update
 from swarm.model.hidden import HIDDEN_LOGIN, SAME_LOGIN, get_login, replace_login
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Network, ProgramNote, Revision, Service
-from swarm.model.people import MARK, Access, Person
 from swarm.model.specs import ServiceSpec
-from swarm.model.spelling import as_stored
 from swarm.model.store.view import StoreView
+from swarm.model.users import MARK, Access, Person
 from swarm.plan.progress.counts import keeps_failing
-from swarm.plan.progress.preview import preview_slices
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.requests import networks as network_requests
 from swarm.plan.requests import services as writes
@@ -49,15 +48,16 @@ from swarm.plan.requests.endpoints import with_endpoint_mode
 from swarm.plan.requests.lookup import find_node, find_service, find_task
 from swarm.plan.requests.published_ports import with_modes, with_ports
 from swarm.plan.requests.secrets import still_newest, with_versions
+from swarm.plan.what_if.service_preview import preview_slices
 from swarm.runtime.actor import on
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import control as api
 from swarm.wire.messages import networks as networks_api
+from swarm.wire.messages.cron_runs import RunStarted, StartRun
 from swarm.wire.messages.events import EventsSeen, FollowEvents
+from swarm.wire.messages.exec import NoteProgram
 from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.overview import ClusterChanges, WatchCluster
-from swarm.wire.messages.programs import NoteProgram
-from swarm.wire.messages.runs import RunStarted, StartRun
 
 T = TypeVar("T")
 

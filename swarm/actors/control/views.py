@@ -10,17 +10,17 @@ from typing import TypeAlias
 from attrs import evolve
 
 from swarm.actors.raft.messages import RaftStatusView
-from swarm.actors.unshown import shown
+from swarm.actors.render_fallback import shown
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster, JoinTokens, Node, Service, Task
-from swarm.model.quote import quoted
 from swarm.model.specs import ContainerSpec, GenericSpec, ProcessSpec, ServiceSpec
 from swarm.model.states import FileKind, NodeState, Role, TaskState
 from swarm.model.store.node_names import names_of, node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.networks.virtual import virtual_addresses
+from swarm.model.text.quote import quoted
+from swarm.plan.networks.virtual_ips import virtual_addresses
 from swarm.plan.progress.counts import service_counts
-from swarm.plan.progress.preview import KEEP, PlannedStep
+from swarm.plan.what_if.service_preview import KEEP, PlannedStep
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import (
     NodeView,

@@ -15,7 +15,7 @@ from swarm.model.changes import Group
 from swarm.model.ids import NodeId
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import Directory
+from swarm.model.volumes.markers import Directory
 from swarm.plan.requests import csi_volumes as driver_volumes
 from swarm.plan.requests import volume_directories
 from swarm.plan.requests import volumes as volume_requests
@@ -24,7 +24,7 @@ from swarm.runtime.actor import on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import volumes as api
-from swarm.wire.messages.driver_volumes import CreateDriverVolume, UpdateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume, UpdateDriverVolume
 from swarm.wire.messages.volume_moves import MeasureDirectories, RelayMeasurement
 
 MEASURE_S = 5.0

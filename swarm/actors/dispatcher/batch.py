@@ -16,7 +16,7 @@ from attrs import define, evolve, field
 from swarm.model.changes import Advance, Group, GroupResult, RefusalCode, Update
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Node, NodeStatus, TaskStatus
-from swarm.model.reasons import Reason
+from swarm.model.placement_reasons import Reason
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView

@@ -18,7 +18,7 @@ from attrs import evolve
 
 from swarm.actors.dispatcher.batch import NodeWish, Waiter, removed_text
 from swarm.actors.dispatcher.departures import Departures
-from swarm.actors.dispatcher.permitted import bounded, check_description, check_local_image, file_for, is_news
+from swarm.actors.dispatcher.permissions import bounded, check_description, check_local_image, file_for, is_news
 from swarm.actors.dispatcher.presence import TICK_S, Presence
 from swarm.actors.dispatcher.proposer import Proposed, Proposer, take_out
 from swarm.actors.dispatcher.secret_drivers import Dial, content_from, question
@@ -32,11 +32,11 @@ from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, Node, Task, TaskStatus
 from swarm.model.states import Membership, NodeState
 from swarm.model.store.view import StoreView
-from swarm.plan.mesh.directory import MeshDirectory
 from swarm.plan.networks.directory import Directory
 from swarm.plan.nodes.assignments import NodeShare
-from swarm.plan.nodes.departure import is_gone
 from swarm.plan.nodes.leases import LEASE_S
+from swarm.plan.nodes.removal import is_gone
+from swarm.plan.published_ports.directory import MeshDirectory
 from swarm.plan.usage import Usages
 from swarm.plan.volumes.left_behind import leave_warnings
 from swarm.ports.clock import Clock

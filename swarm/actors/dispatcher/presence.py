@@ -13,15 +13,15 @@ from swarm.actors.dispatcher.sessions import Session, Sessions
 from swarm.actors.meters import DispatcherMeter
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task, TaskStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import ClusterSettings
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.clones import Copies
+from swarm.plan.nodes.grace_period import given_up
 from swarm.plan.nodes.leases import Leases
 from swarm.plan.nodes.liveness import BecomesDisconnected, BecomesDown, Liveness, TasksOrphaned
-from swarm.plan.nodes.patience import given_up
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -15,7 +15,7 @@ from swarm.model.ids import NodeId
 from swarm.model.states import Role, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.departure import departure
+from swarm.plan.nodes.removal import departure
 from swarm.ports.clock import Clock
 from swarm.runtime.actor import Actor
 from swarm.runtime.errors import ErrorCode, SwarmError

@@ -16,10 +16,10 @@ from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Cluster, ManagerStatus, Node
 from swarm.model.specs import ClusterSettings
 from swarm.model.store.view import StoreView
-from swarm.plan.mesh.directory import MeshDirectory
 from swarm.plan.networks.directory import Directory, SentVersions
-from swarm.plan.networks.roll import gathering_s
+from swarm.plan.networks.versioned_table import gathering_s
 from swarm.plan.nodes.assignments import NodeShare
+from swarm.plan.published_ports.directory import MeshDirectory
 from swarm.plan.usage import Usages
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Sink

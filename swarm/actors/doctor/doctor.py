@@ -17,27 +17,27 @@ from attrs import frozen
 import swarm
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.requests import OperatorsActor, ending
-from swarm.actors.doctor.asking import NODES_AT_ONCE, ask, examine
 from swarm.actors.doctor.examiner import ask_all
-from swarm.actors.doctor.service_trials import used_services
+from swarm.actors.doctor.node_requests import NODES_AT_ONCE, ask, examine
+from swarm.actors.doctor.service_probes import used_services
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.store.messages import ProposeChanges
-from swarm.model.addresses.mesh import TUNNEL_PLUGIN, has_mesh_address
+from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import VXLAN_PORT
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.objects import Node, Volume
 from swarm.model.states import Role
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.csi import DriverVolume
 from swarm.plan.doctor.access_findings import find_excess_privileges
 from swarm.plan.doctor.cluster import MemberState, cluster_findings
+from swarm.plan.doctor.connectivity import manager_findings, way_findings
 from swarm.plan.doctor.facts import Answer, Check, Finding, Partner, WayFacts
 from swarm.plan.doctor.node_findings import Examined, Norm, node_findings, usual_clock_s, with_locked
 from swarm.plan.doctor.pairs import WHOLE_MAX, count_all, pairs
+from swarm.plan.doctor.phrases import DISK_LOAD
 from swarm.plan.doctor.volume_findings import volume_findings, wait_findings
-from swarm.plan.doctor.ways import manager_findings, way_findings
-from swarm.plan.doctor.words import DISK_LOAD
 from swarm.plan.networks.directory import address_of
 from swarm.plan.nodes.leases import holders
 from swarm.plan.requests.lookup import find_node, the_cluster

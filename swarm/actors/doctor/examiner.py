@@ -18,8 +18,8 @@ import swarm
 from swarm.actors.context import NodeContext
 from swarm.actors.tunnel.messages import Underlay
 from swarm.ca.certificates import validity_of
-from swarm.executors.abilities import SeesAsContainers
-from swarm.model.addresses.mesh import MESH_MTU, has_mesh_address, mesh_address
+from swarm.executors.capabilities import SeesAsContainers
+from swarm.model.addresses.published_ports import MESH_MTU, has_mesh_address, mesh_address
 from swarm.model.ids import Instant, NodeId, NodeNumber, is_id
 from swarm.plan.doctor.facts import (
     Door,
@@ -64,7 +64,7 @@ VXLAN_HEADERS = 50
 AT_ONCE = 100
 """Connections and questions under way."""
 LOCKED_S_MAX = 40.0
-"""A locked manager says so every `NOTICE_S` (`actors/node/notice.py`). One that is silent for longer is off."""
+"""A locked manager says so every `NOTICE_S` (`actors/node/locked_notice.py`). One that is silent for longer is off."""
 LOCKED_MAX = 100
 """More than there are managers. Strangers can send such messages too."""
 

@@ -12,11 +12,11 @@ from urllib.parse import unquote
 
 from attrs import evolve
 
-from swarm.actors.engine_api.cluster.cluster import ClusterClient
-from swarm.actors.engine_api.elsewhere import Elsewhere
+from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.engine import EngineBackend
-from swarm.actors.engine_api.rebuild import EXEC_CREATE, build_program, parse_fields
-from swarm.executors.programs import Copy
+from swarm.actors.engine_api.remote_containers import Elsewhere
+from swarm.actors.engine_api.user_requests import EXEC_CREATE, build_program, parse_fields
+from swarm.executors.exec import Copy
 from swarm.http.routes import split_version
 from swarm.http.values import Answer, Headers, HttpRequest, ReadBody, Refusal, Response
 from swarm.model.store.node_names import task_name

@@ -22,10 +22,10 @@ from attrs import evolve, frozen
 
 from swarm.actors.context import ManagerContext, NodeContext, NodePorts
 from swarm.actors.engine_api.audit import record_engine_request
-from swarm.actors.engine_api.cluster.cluster import ClusterClient, operator_login
-from swarm.actors.engine_api.elsewhere import Elsewhere
+from swarm.actors.engine_api.cluster.client import ClusterClient, operator_login
+from swarm.actors.engine_api.dispatch import Front, Recorder
 from swarm.actors.engine_api.engine import EngineBackend
-from swarm.actors.engine_api.front import Front, Recorder
+from swarm.actors.engine_api.remote_containers import Elsewhere
 from swarm.actors.serving import Serving, Socket
 from swarm.ca.identity import PeerRole
 from swarm.http.routes import NOT_FOUND, Route
@@ -173,16 +173,17 @@ async def show_cluster(
 
 
 def cluster_routes(cluster: ClusterClient) -> Iterator[Route]:
-    """The paths that the cluster answers. What their handlers need is loaded for the first request: most nodes never get one.
+    """The paths that the cluster answers. What their handlers need is loaded for the first request: most nodes never
+    get one.
 
-    `/info`, `/networks` and `/events` are answered here for the cluster alone. `front.py` adds the engine's part. A handler may
-    raise `SwarmError`, which becomes a status (`refusals.py`).
+    `/info`, `/networks` and `/events` are answered here for the cluster alone. `dispatch.py` adds the engine's part. A
+    handler may raise `SwarmError`, which becomes a status (`refusals.py`).
     """
+    from swarm.actors.engine_api.cluster.csi_volumes import Volumes
     from swarm.actors.engine_api.cluster.event_stream import events
     from swarm.actors.engine_api.cluster.logs import Logs
     from swarm.actors.engine_api.cluster.reads import Reads
     from swarm.actors.engine_api.cluster.service_writes import ServiceWrites
-    from swarm.actors.engine_api.cluster.volume_writes import Volumes
     from swarm.actors.engine_api.cluster.writes import Writes
 
     writes = ServiceWrites(cluster), Writes(cluster), Volumes(cluster)

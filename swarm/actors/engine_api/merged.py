@@ -20,8 +20,8 @@ from attrs import evolve
 from swarm.actors.engine_api.bridges import BridgeFinder
 from swarm.actors.engine_api.engine import NO_ENGINE, EngineBackend, Got
 from swarm.docker_api.bridges import event_of_cluster
+from swarm.docker_api.csi_volume_json import SPEC
 from swarm.docker_api.filters import read_any_filters
-from swarm.docker_api.volume_json import SPEC
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
 from swarm.http.client import BadAnswer
 from swarm.http.values import (

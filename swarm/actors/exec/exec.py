@@ -19,26 +19,26 @@ from typing import Any, TypeVar
 import trio
 from attrs import evolve
 
-from swarm.actors.agent.entering import GetEntrance, ListTasksHere
+from swarm.actors.agent.task_access import GetEntrance, ListTasksHere
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.exec.messages import OfferInput
 from swarm.actors.exec.running import run_here
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.base import ExecutorError
-from swarm.executors.programs import Copy, Program
+from swarm.executors.exec import Copy, Program
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.programs import command_text, named_here, runs, task_to_enter
+from swarm.plan.exec import command_text, named_here, runs, task_to_enter
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.ref import Caller, Inlet, Ref, Sink
 from swarm.runtime.turn import StreamTurn, Turn
-from swarm.wire.messages.programs import (
+from swarm.wire.messages.exec import (
     NoteProgram,
     ProgramInput,
     ProgramOutput,
@@ -63,7 +63,7 @@ _NOT_THERE = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 
 
 class Exec(Actor):
-    """Serves `wire/messages/programs.py`."""
+    """Serves `wire/messages/exec.py`."""
 
     def __init__(self, node: NodeContext, find_manager: Callable[[], ManagerContext | None]) -> None:
         self._node = node

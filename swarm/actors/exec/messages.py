@@ -1,4 +1,4 @@
-"""What other parts of a node ask of its actor `exec`. The rest is in `wire/messages/programs.py`."""
+"""What other parts of a node ask of its actor `exec`. The rest is in `wire/messages/exec.py`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from attrs import frozen
 
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Inlet
-from swarm.wire.messages.programs import ProgramInput
+from swarm.wire.messages.exec import ProgramInput
 
 
 @frozen

@@ -9,12 +9,12 @@ from functools import partial
 import trio
 from attrs import define
 
-from swarm.executors.programs import Copy, Output, PlainStreams, Program, RunningProgram, RunsPrograms
+from swarm.executors.exec import Copy, Output, PlainStreams, Program, RunningProgram, RunsPrograms
 from swarm.ports.network.descriptors import send_descriptor
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Sink
 from swarm.runtime.scope import to_the_end
-from swarm.wire.messages.programs import EngineConnection, FindFile, ProgramInput, ProgramOutput, Wanted
+from swarm.wire.messages.exec import EngineConnection, FindFile, ProgramInput, ProgramOutput, Wanted
 
 PART_BYTES = 64 * 1024
 Dial = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]

@@ -12,7 +12,7 @@ from swarm.actors.exec.messages import OfferInput
 from swarm.model.ids import NodeId, TaskId
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.stream import StreamBuffer
-from swarm.wire.messages.programs import EngineConnection, ProgramInput, ProgramOutput, RunThere
+from swarm.wire.messages.exec import EngineConnection, ProgramInput, ProgramOutput, RunThere
 
 PART_BYTES = 64 * 1024
 WINDOW = 16

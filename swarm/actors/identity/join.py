@@ -42,8 +42,8 @@ from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError
 from swarm.ports.storage.node_file import NodeFile
+from swarm.ports.storage.pending_state import Founding
 from swarm.ports.storage.state_dir import StateDir
-from swarm.ports.storage.unfinished import Founding
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.wire.codec import declaration

@@ -8,6 +8,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.actors.context import DEFAULT_LISTEN, JoinTarget, NodeConfig, NodePorts
+from swarm.actors.identity.external_ca import new_cluster_outside
 from swarm.actors.identity.join import (
     AnonymousDialler,
     Made,
@@ -18,7 +19,6 @@ from swarm.actors.identity.join import (
     new_cluster,
     renew_expired,
 )
-from swarm.actors.identity.outside_root import new_cluster_outside
 from swarm.ca.credentials import Credentials
 from swarm.model.states import Role
 from swarm.ports.clock import Clock

@@ -14,17 +14,18 @@ from attrs import define, evolve, field
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.requests import OperatorsActor
-from swarm.actors.dispatcher.permitted import bounded_text
+from swarm.actors.dispatcher.permissions import bounded_text
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.model.changes import Group, Kind
 from swarm.model.ids import NodeId
-from swarm.model.quote import quoted
 from swarm.model.states import FileKind, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quote import quoted
 from swarm.plan.images.access import may_assign_name, substitute_name
 from swarm.plan.images.holders import holders_of
-from swarm.plan.images.logins import (
+from swarm.plan.images.needs import Copy, Deletions, copies_to_make, needed_among, needs_of
+from swarm.plan.images.registry_credentials import (
     FAILED_S,
     RegistryLogin,
     decoded,
@@ -34,7 +35,6 @@ from swarm.plan.images.logins import (
     secret_name,
     to_renew,
 )
-from swarm.plan.images.needs import Copy, Deletions, copies_to_make, needed_among, needs_of
 from swarm.plan.images.views import ClusterImage, images_of, named
 from swarm.plan.networks.directory import address_of
 from swarm.plan.requests.lookup import find_node

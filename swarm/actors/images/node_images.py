@@ -16,13 +16,13 @@ from attrs import evolve
 
 from swarm.actors.agent.finder import Managers
 from swarm.actors.context import NodeContext
-from swarm.executors.abilities import BroughtImage, RegistryLogin
 from swarm.executors.base import ExecutorError, TemporaryError
+from swarm.executors.capabilities import BroughtImage, RegistryLogin
 from swarm.model.image import image_name, with_tag
 from swarm.model.specs import HeldImage, NodeDescription
 from swarm.plan.images.holders import why_unreachable
-from swarm.plan.images.logins import host_of
 from swarm.plan.images.needs import GRANT_S, reference_of
+from swarm.plan.images.registry_credentials import host_of
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.transfer import messages as transfer

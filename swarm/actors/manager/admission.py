@@ -18,9 +18,9 @@ from swarm.ca.identity import PeerRole
 from swarm.model.changes import Kind
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
-from swarm.model.people import Person
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
+from swarm.model.users import Person
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.ref import Ref
 from swarm.runtime.turn import Turn

@@ -24,7 +24,7 @@ from swarm.actors.manager.rebalancer import Rebalancer
 from swarm.actors.manager.roles import RoleManager
 from swarm.actors.manager.scaler import Scaler
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
-from swarm.actors.volumes.drivers import DriverVolumes
+from swarm.actors.volumes.csi_controller import DriverVolumes
 from swarm.actors.volumes.moves import VolumeMoves
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token
 from swarm.ca.unlock_key import UNLOCK_KEY_BYTES

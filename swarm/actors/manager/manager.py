@@ -18,16 +18,16 @@ from swarm.actors.control.audit import AuditApi
 from swarm.actors.control.cluster.roots_api import RootsApi
 from swarm.actors.control.cluster.tokens import TokensApi
 from swarm.actors.control.logs.relay import LogRelay
-from swarm.actors.control.people import PeopleApi
-from swarm.actors.control.permissions import Gate
 from swarm.actors.control.secrets.api import FilesApi
+from swarm.actors.control.user_permissions import Gate
+from swarm.actors.control.users import PeopleApi
 from swarm.actors.identity.authority import CertificateAuthority
 from swarm.actors.manager.admission import Admission
+from swarm.actors.manager.handle import ManagerLife
 from swarm.actors.manager.leader import leave_leader, run_leader
-from swarm.actors.manager.life import ManagerLife
 from swarm.actors.manager.listener import GetBoundAddress, ListenerActor
 from swarm.actors.manager.lock import DiskLock
-from swarm.actors.manager.returning import bring_back
+from swarm.actors.manager.recovery import bring_back
 from swarm.actors.raft.member import RaftMember
 from swarm.actors.raft.membership import RAFT_ID_MAX, MembershipActor
 from swarm.actors.raft.messages import GetRaftStatus, Leadership, RaftStatusView, TransferLeadership, WatchLeadership

@@ -4,7 +4,7 @@ The loop is level-triggered: it starts with every key that the planner names, an
 of the store. It makes no decisions itself, and never plans while its last proposal is under way. Changes that arrive
 during a proposal are gathered, so a single change is planned at once and a burst in slices.
 
-A failing planner never ends its loop, whatever it raised. The object that it worked on is set aside (`plan/aside.py`),
+A failing planner never ends its loop, whatever it raised. The object that it worked on is set aside (`plan/quarantine.py`),
 and the planner starts over from the store, since its memory may be half changed.
 """
 
@@ -18,20 +18,20 @@ from typing import Generic, TypeVar
 import trio
 from attrs import frozen
 
-from swarm.actors.manager.wakes import Wakes
+from swarm.actors.manager.wakeups import Wakes
 from swarm.actors.meters import PlannerMeter
 from swarm.actors.set_aside import SetAside
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
+from swarm.backoff import growing_pause_s
 from swarm.model.changes import GroupResult, Kind
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant
 from swarm.model.objects import Service, Task
 from swarm.model.store.view import StoreView
-from swarm.plan.aside import Stumbled, subject
 from swarm.plan.base import Planner
+from swarm.plan.quarantine import Stumbled, subject
 from swarm.ports.clock import Clock
 from swarm.runtime import Actor, ErrorCode, LocalRef, Message, Turn, on
-from swarm.runtime.backoff import growing_pause_s
 from swarm.runtime.cell import Call
 
 M = TypeVar("M")

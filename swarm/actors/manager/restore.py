@@ -19,10 +19,10 @@ from swarm.ca.identity import PeerRole
 from swarm.model.codec.plain import PlainError
 from swarm.model.ids import NodeId, RaftId, Version
 from swarm.model.objects import ManagerStatus, Node
-from swarm.model.people import Person
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Role
 from swarm.model.store.store import Store
+from swarm.model.users import Person
 from swarm.plan.restore import restore
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.raft_log.store import LogBatch, LogStore

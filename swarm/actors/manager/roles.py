@@ -15,13 +15,13 @@ import trio
 from swarm.actors.context import ManagerContext
 from swarm.actors.raft.messages import CheckDemotion, GetRaftStatus, RaftStatusView, TransferLeadership
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
+from swarm.backoff import growing_pause_s
 from swarm.model.changes import Kind
 from swarm.model.ids import RaftId
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.roles import KnownMember, RemoveMember, RoleStep, node_steps, role_steps
 from swarm.runtime.actor import Actor
-from swarm.runtime.backoff import growing_pause_s
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet
 from swarm.wire.messages.raft import LeaveRaft

@@ -17,7 +17,7 @@ from swarm.model.specs import Replicated
 from swarm.model.store.view import StoreView
 from swarm.model.usage import TaskUsage
 from swarm.plan.autoscale import PERIOD_S, ScaleHistory, decide
-from swarm.plan.scaled import scaled
+from swarm.plan.scaling_revisions import scaled
 from swarm.plan.usage import figures
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import SwarmError

@@ -13,8 +13,8 @@ import trio
 from attrs import define, field
 
 from swarm.actors.networks.messages import ServicesChanged, SettleNetworks
-from swarm.executors.abilities import Balancing
 from swarm.executors.base import ExecutorError
+from swarm.executors.capabilities import Balancing
 from swarm.plan.networks.names import NameTable
 from swarm.ports.entropy import Entropy
 from swarm.runtime import Actor, Turn, on

@@ -7,7 +7,7 @@ from typing import Protocol, TypeAlias
 
 from attrs import frozen
 
-from swarm.executors.abilities import Asker
+from swarm.executors.capabilities import Asker
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.plan.networks.names import NameTable, NetworkChange
 from swarm.runtime import Message, Request

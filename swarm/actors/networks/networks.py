@@ -22,10 +22,11 @@ from swarm.actors.networks.messages import (
     ServicesChanged,
     SettleNetworks,
 )
-from swarm.actors.networks.parts import Joins, NetworkRecord, Part, cancel
+from swarm.actors.networks.state import Joins, NetworkRecord, Part, cancel
 from swarm.actors.tunnel.messages import Underlay, Wanted
-from swarm.executors.abilities import KnowsAskers, Networking
+from swarm.backoff import growing_pause_s
 from swarm.executors.base import ExecutorError, TemporaryError
+from swarm.executors.capabilities import KnowsAskers, Networking
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.names import KnownNetwork, NameTable, NetworkPeer
@@ -33,7 +34,6 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import AddressOf
 from swarm.ports.storage.task_store import TaskStore
 from swarm.runtime import Actor, ErrorCode, Later, Ref, SwarmError, Turn, on
-from swarm.runtime.backoff import growing_pause_s
 from swarm.runtime.reconciler import Operation, Reconciler, Retry
 
 log = logging.getLogger("swarm.networks")

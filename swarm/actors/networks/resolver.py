@@ -32,12 +32,12 @@ from swarm.actors.networks.answers import (
 )
 from swarm.actors.networks.dns import Code, Question, code_of, failure_reply, is_query, read_question, renamed
 from swarm.actors.networks.messages import FindAsker
-from swarm.executors.abilities import Asker
+from swarm.backoff import growing_pause_s
+from swarm.executors.capabilities import Asker
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.plan.networks.names import NameTable
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.dns_net import Asked, CannotListen, DnsNet
-from swarm.runtime.backoff import growing_pause_s
 
 LISTEN_AGAIN_S = 0.1
 """First pause before trying a gateway address again that does not exist yet, or that the previous job still uses."""

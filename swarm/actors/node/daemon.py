@@ -18,8 +18,8 @@ from pathlib import Path
 import trio
 
 from swarm.actors.context import NodeConfig
-from swarm.actors.node.facts import End
-from swarm.actors.node.life import StartCallbacks, run_node
+from swarm.actors.node.lifecycle import StartCallbacks, run_node
+from swarm.actors.node.lifecycle_state import End
 from swarm.actors.node.system_ports import SystemPorts
 from swarm.ports.network.engine_net import behind
 from swarm.ports.network.host_names import PatientResolver

@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 
 from swarm.actors.agent.messages import AgentStatus, GetAgentStatus, LeaveSession, RemoveAllTasks, StayInCluster
 from swarm.actors.context import NodeContext
-from swarm.actors.node.facts import End, Facts
+from swarm.actors.node.lifecycle_state import End, Facts
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.tunnel.messages import LeaveTunnels
 from swarm.ca.identity import PeerRole

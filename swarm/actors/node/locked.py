@@ -18,13 +18,13 @@ from swarm.actors.context import NodeConfig, NodePorts
 from swarm.actors.engine_api.cluster.answers import with_body
 from swarm.actors.engine_api.engine_api import socket_of_programs
 from swarm.actors.engine_api.refusals import in_words_of_docker, refusal_of
-from swarm.actors.node.machine import Machine
-from swarm.actors.node.notice import keep_telling
-from swarm.actors.node.outside import Outside, either, serve_outside, swarm_info
+from swarm.actors.node.fallback import Outside, either, serve_outside, swarm_info
+from swarm.actors.node.host_resources import Machine
+from swarm.actors.node.locked_notice import keep_telling
 from swarm.actors.web.health import Health
 from swarm.actors.web.web import Pages
 from swarm.ca.unlock_key import UnlockKeyError, parse_unlock_key
-from swarm.docker_api.came import Came
+from swarm.docker_api.json_field import Came
 from swarm.http.routes import Route
 from swarm.http.server import Server
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response

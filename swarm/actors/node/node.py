@@ -23,9 +23,9 @@ from swarm.actors.agent.messages import (
 )
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.identity.messages import CredentialsChanged, DiskLocked, RenewNow, TrustRoots
-from swarm.actors.manager.life import ManagerLife
-from swarm.actors.node.facts import End, Facts
+from swarm.actors.manager.handle import ManagerLife
 from swarm.actors.node.leaving import Leaving
+from swarm.actors.node.lifecycle_state import End, Facts
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.tunnel.messages import KeysWanted
 from swarm.ca.certificates import issuer_key_hash, peer_of

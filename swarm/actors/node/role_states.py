@@ -23,8 +23,8 @@ from attrs import evolve
 
 from swarm.actors.agent.messages import LeftRaft
 from swarm.actors.context import NodeContext
-from swarm.actors.manager.life import ManagerLife
-from swarm.actors.node.facts import Facts
+from swarm.actors.manager.handle import ManagerLife
+from swarm.actors.node.lifecycle_state import Facts
 from swarm.actors.node.node import NodeActor
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import RaftId

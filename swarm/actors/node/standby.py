@@ -18,12 +18,12 @@ from swarm.actors.context import JoinTarget, NodeConfig, NodePorts
 from swarm.actors.engine_api.cluster.answers import with_body
 from swarm.actors.engine_api.engine_api import socket_of_programs
 from swarm.actors.engine_api.refusals import NO_SWARM, refusal_of
-from swarm.actors.node.facts import End
-from swarm.actors.node.life import StartCallbacks, run_node_on
-from swarm.actors.node.machine import Machine, open_machine
-from swarm.actors.node.outside import Outside, about_machine, either, serve_outside, swarm_info
+from swarm.actors.node.fallback import Outside, about_machine, either, serve_outside, swarm_info
+from swarm.actors.node.host_resources import Machine, open_machine
+from swarm.actors.node.lifecycle import StartCallbacks, run_node_on
+from swarm.actors.node.lifecycle_state import End
 from swarm.actors.node.role_states import innermost
-from swarm.docker_api.entering import DEFAULT_LISTEN, Addresses, Interfaces, read_founding, read_joining
+from swarm.docker_api.init_join import DEFAULT_LISTEN, Addresses, Interfaces, read_founding, read_joining
 from swarm.http.routes import Route
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response, refusal_response
 from swarm.ports.network.net import DialError

@@ -14,8 +14,8 @@ import trio
 from swarm.actors.context import NodeNet
 from swarm.actors.networks.messages import NameServer
 from swarm.actors.networks.resolver import Resolver
-from swarm.executors.abilities import SharesImages
 from swarm.executors.base import ExecutorContext, ExecutorUnavailable
+from swarm.executors.capabilities import SharesImages
 from swarm.executors.registry import AUTO, Executors, open_executors
 from swarm.model.ids import ClusterId, NodeId, NodeNumber
 from swarm.plan.doctor.facts import MachineFacts
@@ -30,9 +30,8 @@ from swarm.ports.network.machine_net import interface_address, is_loopback, mach
 from swarm.ports.network.net import DialError
 from swarm.ports.network.pings import largest_answered, why_no_connection
 from swarm.ports.network.tcp_listener import listen_tcp
-from swarm.ports.packets.data_plane import DataPlane
-from swarm.ports.packets.machine_plane import MachinePlane
-from swarm.ports.packets.wireguard import TunnelDevices, WireGuard
+from swarm.ports.published_ports.data_plane import DataPlane
+from swarm.ports.published_ports.machine_plane import MachinePlane
 from swarm.ports.storage.disk import give_to, make_directory, set_mode
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.paths import CONTAINERS_SOCKET
@@ -40,12 +39,13 @@ from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir, open_state_dir
 from swarm.ports.storage.task_files import DiskTaskFiles, TaskFiles, task_file_roots
 from swarm.ports.storage.task_store import SqliteTaskStore, TaskStore
-from swarm.ports.storage.volume_drivers import MachineDrivers, VolumeDrivers
-from swarm.ports.storage.volume_storage import VolumeAccess
 from swarm.ports.system.checkup import check_machine
-from swarm.ports.system.inside import why_not_found
+from swarm.ports.system.freeze import family, stand_still
+from swarm.ports.system.netns_probe import why_not_found
 from swarm.ports.system.own_usage import Usage, usage_of
-from swarm.ports.system.standstill import family, stand_still
+from swarm.ports.volumes.csi_plugins import MachineDrivers, VolumeDrivers
+from swarm.ports.volumes.storage import VolumeAccess
+from swarm.ports.wireguard import TunnelDevices, WireGuard
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.transfer.service import TransferService
 from swarm.wire.addresses import split_address

@@ -13,9 +13,9 @@ from swarm.actors.context import NodeContext
 from swarm.actors.images.node_images import NodeImages
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_volumes import NodeVolumes
-from swarm.executors.abilities import SharesImages
 from swarm.executors.base import Executor
-from swarm.model.volume_markers import Directory
+from swarm.executors.capabilities import SharesImages
+from swarm.model.volumes.markers import Directory
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink

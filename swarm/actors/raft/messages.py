@@ -11,7 +11,7 @@ from enum import StrEnum
 from attrs import field, frozen
 
 from swarm.model.ids import NodeId, RaftId
-from swarm.raft.returning import Return
+from swarm.raft.recovery import Return
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.runtime.ref import Ref
 from swarm.wire.messages.node import MemberView

@@ -12,13 +12,13 @@ from typing import Any, Protocol
 import trio
 from attrs import define, frozen
 
+from swarm.backoff import Backoff
 from swarm.ca.identity import Peer
 from swarm.model.ids import NodeId, RaftId
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError
 from swarm.raft.codec import encode
 from swarm.raft.messages import RaftMembership, RaftMessage, SnapshotChunk
-from swarm.runtime.backoff import Backoff
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Ref

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 import trio
 from attrs import evolve, frozen
 
-from swarm.model.addresses.mesh import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN, has_mesh_address
+from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.addresses.tunnels import HEADERS_BYTES
 from swarm.model.ids import NodeId, NodeNumber

@@ -18,7 +18,7 @@ from attrs import evolve, frozen
 
 from swarm.actors.tunnel.keys import NodeKeys
 from swarm.actors.tunnel.messages import KeysWanted, LeaveTunnels, Underlay, Wanted
-from swarm.model.addresses.mesh import TUNNEL_DEVICES, TUNNEL_PORTS, has_mesh_address
+from swarm.model.addresses.published_ports import TUNNEL_DEVICES, TUNNEL_PORTS, has_mesh_address
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.tunnels import (
     ClockJump,
@@ -33,9 +33,9 @@ from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import AddressOf
 from swarm.ports.network.tools import LinkError
-from swarm.ports.packets.wireguard import TunnelDevices
 from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.state_dir import StateDir
+from swarm.ports.wireguard import TunnelDevices
 from swarm.runtime import Actor, Turn, on
 from swarm.runtime.reconciler import Operation, Reconciler, Retry
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.dispatcher.permitted import bounded_text
+from swarm.actors.dispatcher.permissions import bounded_text
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.actors.volumes.followed import SIGN_S, WATCH_WINDOW, FollowedActor
-from swarm.actors.volumes.orders import build_promotion_order, tasks_by_node
+from swarm.actors.volumes.node_requests import build_promotion_order, tasks_by_node
 from swarm.actors.volumes.reports import check_directories, record_order_failure
 from swarm.model.changes import Group, Kind
 from swarm.model.ids import NodeId, Version

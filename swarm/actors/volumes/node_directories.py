@@ -14,16 +14,16 @@ from typing import NoReturn, TypeVar
 import trio
 
 from swarm.actors.agent.finder import Managers
-from swarm.actors.agent.tasks.start_gate import NotAdmitted
+from swarm.actors.agent.tasks.volume_gate import NotAdmitted
 from swarm.actors.context import NodeContext
-from swarm.executors.abilities import SharesImages
 from swarm.executors.base import Executor, Workload
-from swarm.model.mounts import volume_names
-from swarm.model.volume_markers import Directory
+from swarm.executors.capabilities import SharesImages
+from swarm.model.volumes.markers import Directory
+from swarm.model.volumes.mounts import volume_names
 from swarm.plan.volumes.node_rules import check_start_without_leader, format_day
 from swarm.ports.clock import Clock
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.volume_storage import VolumeAccess, VolumeError, VolumeStorage
+from swarm.ports.volumes import procedures
+from swarm.ports.volumes.storage import VolumeAccess, VolumeError, VolumeStorage
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.volume_moves import (
     Admission,

@@ -13,9 +13,9 @@ import trio
 
 from swarm.actors.agent.finder import Managers
 from swarm.actors.volumes.node_directories import ASK_S, LEADER_ACTOR, NodeDirectories
+from swarm.backoff import growing_pause_s
 from swarm.model.states import MoveStep
-from swarm.model.volume_markers import Directory
-from swarm.runtime.backoff import growing_pause_s
+from swarm.model.volumes.markers import Directory
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.transfer import messages as transfer

@@ -12,7 +12,7 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Home, Volume
 from swarm.model.rules.containers import volume_name_problem
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import HISTORY_MAX, Directory
+from swarm.model.volumes.markers import HISTORY_MAX, Directory
 from swarm.plan.volumes.directories import store_volume
 from swarm.plan.volumes.migration import record_move_error
 from swarm.runtime.errors import ErrorCode, SwarmError

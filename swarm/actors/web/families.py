@@ -24,8 +24,8 @@ from swarm.actors.web.exposition import (
     label,
     labelled,
 )
+from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, ServiceId
-from swarm.model.runs import RunState
 from swarm.model.states import HALTED, UNDER_WAY, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.tally import ServiceTally, Tally

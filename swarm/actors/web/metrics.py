@@ -21,7 +21,7 @@ from swarm.actors.store.messages import WatchStore
 from swarm.actors.web import families
 from swarm.actors.web.exposition import OPENMETRICS_TYPE, PLAIN_TYPE, MetricFamily, wants_openmetrics, written
 from swarm.actors.web.health import why_not_ready
-from swarm.executors.abilities import PullsImages
+from swarm.executors.capabilities import PullsImages
 from swarm.http.routes import NOT_FOUND, Route
 from swarm.http.values import JSON_TYPE, Answer, HttpRequest, Response
 from swarm.plan.progress.tally import Tally

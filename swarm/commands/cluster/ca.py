@@ -6,14 +6,14 @@ from collections.abc import Iterable, Sequence
 
 from attrs import evolve
 
-from swarm.commands import output
-from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, stop, typed_duration_s, usage
-from swarm.commands.outside_root import read_pem, urls_of
-from swarm.commands.progress import Display, Wait, interrupted, items
+from swarm.commands.cluster.external_ca import read_pem, urls_of
+from swarm.commands.common import output
+from swarm.commands.common.context import ASK_TIMEOUT_S, Context, ExitCode, stop, typed_duration_s, usage
+from swarm.commands.common.progress import Display, Wait, interrupted, items
 from swarm.model.states import NodeState
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.people import ListPeople
 from swarm.wire.messages.roots import GetRoot, RootView, RotateRoot, RotationView, WaitingFor, WatchRoot
+from swarm.wire.messages.users import ListPeople
 
 NAMES_SHOWN = 3
 """Nodes that the progress line names."""

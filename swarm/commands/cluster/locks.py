@@ -6,15 +6,15 @@ import sys
 from getpass import getpass
 from typing import TYPE_CHECKING
 
-from swarm.commands import output
-from swarm.commands.context import ASK_TIMEOUT_S, fail, is_unreachable, read_secret, stop, usage
+from swarm.commands.common import output
+from swarm.commands.common.context import ASK_TIMEOUT_S, fail, is_unreachable, read_secret, stop, usage
 from swarm.ports.clock import monotonic_seconds, pause
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.locks import GetUnlockKey, UnlockNode
 from swarm.wire.messages.node import GetNodeStatus
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
+    from swarm.commands.common.context import Context
     from swarm.wire.messages.locks import UnlockKeyView
 
 READY = "ready"

@@ -7,9 +7,9 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.commands import output
 from swarm.commands.cluster.locks import KEEP_THE_KEY
-from swarm.commands.context import Context, typed_duration_s, usage
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, typed_duration_s, usage
 from swarm.model.addresses.subnets import CHOSEN_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings

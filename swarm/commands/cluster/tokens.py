@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from swarm.commands import listing, output
-from swarm.commands.context import Context, typed_duration_s, usage
-from swarm.commands.listing import Listing
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import Context, typed_duration_s, usage
+from swarm.commands.common.listing import Listing
 from swarm.model.states import Role
 from swarm.wire.messages.control import GetToken
 from swarm.wire.messages.tokens import CreateToken, LimitedTokenView, ListTokens, RemoveTokens

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
-from swarm.commands.compose.place import Place
 from swarm.commands.compose.source.text import Text, Value
+from swarm.commands.compose.values import Place
 
 PARTS_MAX = 500
 """Of a longer list, no single entry is looked for: each costs a look at the whole service."""

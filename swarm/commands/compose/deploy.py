@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.commands import parse
-from swarm.commands.compose.place import Fields, Place, number
+from swarm.commands.common import parse
+from swarm.commands.compose.values import Fields, Place, number
 from swarm.model.specs import (
     GenericResource,
     Global,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from attrs import evolve, frozen
 
-from swarm.commands.compose import attached
-from swarm.commands.compose.place import Fields, Place
+from swarm.commands.compose import attachments
 from swarm.commands.compose.scope import ComposeScope, in_cluster
 from swarm.commands.compose.source.text import Text
+from swarm.commands.compose.values import Fields, Place
 from swarm.model.specs import ContainerSpec, NetworkUse
 from swarm.model.states import NetworkMode
 
@@ -35,7 +35,7 @@ def networks(fields: Fields, key: str, scope: ComposeScope) -> Networks:
     place = fields["network_mode"]
     wanted = place.text()
     if not wanted:
-        uses, is_on_host = attached.networks(fields["networks"], key, scope)
+        uses, is_on_host = attachments.networks(fields["networks"], key, scope)
         return Networks(uses, NetworkMode.HOST if is_on_host else NetworkMode.DEFAULT)
     if "networks" in fields:
         place.refuse("it does not go with networks")

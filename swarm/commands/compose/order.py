@@ -7,8 +7,8 @@ from itertools import pairwise
 
 from attrs import evolve
 
-from swarm.commands.compose.place import Findings, Place
 from swarm.commands.compose.scope import ComposeScope, in_cluster
+from swarm.commands.compose.values import Findings, Place
 from swarm.model.specs import (
     Dependency,
     Replicated,
@@ -16,7 +16,7 @@ from swarm.model.specs import (
     ServiceSpec,
     StartCondition,
 )
-from swarm.plan.order.circle import circle
+from swarm.plan.start_order.cycles import circle
 
 SECTION = "services.NAME.depends_on.SERVICE"
 CONDITIONS = {

@@ -6,8 +6,8 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.commands.autoscale import bounds, metric, metric_text, within
-from swarm.commands.compose.place import Place
+from swarm.commands.common.autoscale import bounds, metric, metric_text, within
+from swarm.commands.compose.values import Place
 from swarm.model.specs import Autoscale, Replicated, ServiceSpec
 
 AUTOSCALE = "x-autoscale"

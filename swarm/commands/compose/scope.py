@@ -6,9 +6,9 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
-from swarm.commands.compose.place import Place
+from swarm.commands.common.input import why_unreadable
 from swarm.commands.compose.source.paths import Read, absolute
-from swarm.commands.reading import why_unreadable
+from swarm.commands.compose.values import Place
 from swarm.model.specs import Mount
 from swarm.model.states import FileKind
 

@@ -8,18 +8,18 @@ from functools import partial
 
 from attrs import evolve
 
-from swarm.commands import parse
-from swarm.commands.autoscale import within
-from swarm.commands.compose import attached, deploy, network_mode, order, scaling
-from swarm.commands.compose import schedule as schedules
+from swarm.commands.common import parse
+from swarm.commands.common.autoscale import within
+from swarm.commands.compose import attachments, deploy, network_mode, order, scaling
+from swarm.commands.compose import cron as schedules
 from swarm.commands.compose.blame import cause
-from swarm.commands.compose.place import Fields, Findings, Place, number
 from swarm.commands.compose.scope import ComposeScope, content, in_cluster
 from swarm.commands.compose.source.env_files import file_variables, raw_variables
 from swarm.commands.compose.source.text import Text, Value
 from swarm.commands.compose.source.variables import NO_TEXT, is_text
+from swarm.commands.compose.values import Fields, Findings, Place, number
 from swarm.executors import template
-from swarm.model.cronjob import RUN_RESTARTS, as_job, scheduled_mode
+from swarm.model.cron.swarm_cronjob import RUN_RESTARTS, as_job, scheduled_mode
 from swarm.model.labels import STACK_LABEL
 from swarm.model.rules.validate import problems
 from swarm.model.specs import (
@@ -66,7 +66,7 @@ def _spec(place: Place, key: str, scope: ComposeScope) -> ServiceSpec:
     fields = place.fields(_SERVICE)
     wanted = fields["deploy"].fields(deploy.DEPLOY)
     networks = network_mode.networks(fields, key, scope)
-    files = [use for kind in FileKind for use in attached.file_uses(fields[f"{kind.value}s"], kind, scope)]
+    files = [use for kind in FileKind for use in attachments.file_uses(fields[f"{kind.value}s"], kind, scope)]
     mode = deploy.mode(wanted["mode"], wanted.either("replicas", fields["scale"], number))
     labels = wanted["labels"].mapping()
     schedule = schedules.schedule(fields, labels, wanted["labels"])
@@ -90,7 +90,7 @@ def _spec(place: Place, key: str, scope: ComposeScope) -> ServiceSpec:
         labels={**labels, STACK_LABEL: scope.stack},
         update=None if is_awaited else deploy.update(wanted["update_config"], "update_config"),
         rollback=None if is_awaited else deploy.update(wanted["rollback_config"], "rollback_config"),
-        ports=attached.ports(fields["ports"]),
+        ports=attachments.ports(fields["ports"]),
         endpoint_mode=deploy.endpoint_mode(wanted["endpoint_mode"]),
         after=order.dependencies(fields["depends_on"], key, scope),
         schedule=schedule,
@@ -117,8 +117,8 @@ def _container(fields: Fields, key: str, scope: ComposeScope) -> ContainerSpec:
         hostname=fields["hostname"].text(),
         labels={**fields["labels"].mapping(), STACK_LABEL: scope.stack},
         mounts=(
-            *attached.mounts(fields["volumes"], scope),
-            *attached.tmpfs(fields["tmpfs"]),
+            *attachments.mounts(fields["volumes"], scope),
+            *attachments.tmpfs(fields["tmpfs"]),
             *_shm(fields["shm_size"]),
         ),
         stop_signal=fields["stop_signal"].text(),

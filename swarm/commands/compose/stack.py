@@ -10,14 +10,14 @@ from collections.abc import Mapping, Sequence
 from attrs import evolve, field, frozen
 
 from swarm.commands.compose import order
-from swarm.commands.compose.attached import DEFAULT_NETWORK
+from swarm.commands.compose.attachments import DEFAULT_NETWORK
 from swarm.commands.compose.network_mode import container_name
-from swarm.commands.compose.place import Fields, Findings, Place
 from swarm.commands.compose.scope import BRIDGE, HOST, ComposeScope, content, in_cluster
 from swarm.commands.compose.service import is_left_out, service_spec
 from swarm.commands.compose.source.files import ComposeFile, read_files
 from swarm.commands.compose.source.paths import Read, absolute
 from swarm.commands.compose.source.text import ComposeError
+from swarm.commands.compose.values import Fields, Findings, Place
 from swarm.commands.compose.volumes import COPIES, SPEC, cluster_spec, copies, problems
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import NetworkSpec, subnet_problem

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from swarm.commands.compose.place import Place
-from swarm.commands.parse import size_bytes
-from swarm.model.copies import OnLoss
-from swarm.model.durations import duration_s
-from swarm.model.mounts import is_on_one_node, owned_volumes
+from swarm.commands.common.parse import size_bytes
+from swarm.commands.compose.values import Place
 from swarm.model.specs import ANYWHERE, DriverVolumeSpec, Mount, ReplicatedJob, ServiceSpec, Topology
 from swarm.model.states import Availability, Sharing, VolumeScope
+from swarm.model.text.durations import duration_s
+from swarm.model.volumes.mounts import is_on_one_node, owned_volumes
+from swarm.model.volumes.replicas import OnLoss
 from swarm.wire.messages.volumes import SetCopies
 
 COPIES = "x-copies"

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from swarm.ca import backup
-from swarm.commands import output
-from swarm.commands.context import Context, failing_if_refused, read_secret, stop, usage
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, failing_if_refused, read_secret, stop, usage
 from swarm.commands.local.options import StartOptions, check, config_of
-from swarm.model.people import Person
+from swarm.model.users import Person
 from swarm.ports.storage.disk import sync_name
 from swarm.wire.messages.control import TakeBackup
 

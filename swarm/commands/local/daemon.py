@@ -15,12 +15,12 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from swarm.commands import output
+from swarm.commands.cluster.external_ca import with_absolute_cacert
 from swarm.commands.cluster.locks import KEEP_THE_KEY
-from swarm.commands.context import ExitCode, exit_of, read_secret, stop, usage
-from swarm.commands.local.hiding import is_in_process_list
+from swarm.commands.common import output
+from swarm.commands.common.context import ExitCode, exit_of, read_secret, stop, usage
+from swarm.commands.local.hide_secrets import is_in_process_list
 from swarm.commands.local.options import StartOptions, absolute, check, check_address, config_of
-from swarm.commands.outside_root import with_absolute_cacert
 from swarm.ports.storage.paths import LOG_NAME
 from swarm.runtime.errors import SwarmError
 

@@ -15,15 +15,15 @@ from attrs import frozen
 
 from swarm.actors.store.proposals import NUMBER_BYTES
 from swarm.actors.store.snapshots import tables_of
-from swarm.commands import output
-from swarm.commands.context import fail, stop, usage
+from swarm.commands.common import output
+from swarm.commands.common.context import fail, stop, usage
 from swarm.model.audit import format_record
 from swarm.model.changes import AppendAudit
 from swarm.model.codec.changes import decode_groups
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Node, Service, Task, Volume
 from swarm.model.store.store import Store
-from swarm.plan.logged import describe_entry
+from swarm.plan.log_descriptions import describe_entry
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage.files import DiskFiles
 from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore

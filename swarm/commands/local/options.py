@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
-from swarm.commands import parse
-from swarm.commands.context import checking_usage, typed_path, usage
-from swarm.commands.nodes import tell_label_problems
-from swarm.commands.outside_root import read_outside_root
-from swarm.model.powers import refusals
+from swarm.commands.cluster.external_ca import read_outside_root
+from swarm.commands.cluster.nodes import tell_label_problems
+from swarm.commands.common import parse
+from swarm.commands.common.context import checking_usage, typed_path, usage
+from swarm.model.host_privileges import refusals
 from swarm.ports.storage.paths import CLUSTER_MOUNTS, ENGINE_MOUNTS, NO_SOCKET, default_state_dir
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ from attrs import frozen
 from swarm.actors.manager.leader import PLANNERS
 from swarm.actors.store.proposals import NUMBER_BYTES
 from swarm.actors.store.snapshots import tables_of
-from swarm.commands import output
-from swarm.commands.context import checking_usage, stop
-from swarm.commands.events import span_of
+from swarm.commands.common import output
+from swarm.commands.common.context import checking_usage, stop
+from swarm.commands.diagnostics.events import span_of
 from swarm.commands.local import backup, log
 from swarm.model.codec.changes import decode_groups
 from swarm.model.codec.plain import PlainError

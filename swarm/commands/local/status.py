@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.commands import output
-from swarm.commands.context import Context, ExitCode
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, ExitCode
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
 
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import typer
 
-from swarm.commands import output
-from swarm.commands.context import ASK_TIMEOUT_S, Context, ExitCode, fail, failing_if_refused, stop
+from swarm.commands.common import output
+from swarm.commands.common.context import ASK_TIMEOUT_S, Context, ExitCode, fail, failing_if_refused, stop
 from swarm.ports.clock import monotonic_seconds, pause
 from swarm.ports.storage.files import is_in_use
 from swarm.runtime.errors import SwarmError

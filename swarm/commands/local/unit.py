@@ -11,8 +11,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from swarm.commands import output
-from swarm.commands.context import usage
+from swarm.commands.common import output
+from swarm.commands.common.context import usage
 from swarm.ports.storage.paths import NODE_FILE, default_state_dir
 
 _SYSTEM = """\

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.commands.services.flag_values import Flags, listed
-from swarm.model.quote import brief, quoted
 from swarm.model.specs import Dependency, StartCondition
+from swarm.model.text.quote import brief, quoted
 
 DIGITS_MAX = 18
 """The maximum number of digits in a task count, so that it fits into 64 bits."""

@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterable
 
 from attrs import asdict
 
-from swarm.commands import output
-from swarm.commands.listing import labels
+from swarm.commands.common import output
+from swarm.commands.common.listing import labels
 from swarm.commands.services.after import after_text
+from swarm.commands.services.cron import schedule_text
 from swarm.commands.services.network_uses import networks_text
 from swarm.commands.services.scaling import scaling_fields
-from swarm.commands.services.schedule import schedule_text
 from swarm.commands.services.secret_uses import uses_text
 from swarm.commands.tables import ports_text
 from swarm.model.specs import (

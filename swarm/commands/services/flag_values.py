@@ -11,7 +11,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, TypeVar
 
-from swarm.commands import parse
+from swarm.commands.common import parse
 from swarm.model.specs import Labels
 
 T = TypeVar("T")

@@ -13,7 +13,7 @@ from typing import Annotated, Any
 import typer
 from attrs import evolve, frozen
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 
 
 class On(Flag):

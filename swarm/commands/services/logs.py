@@ -14,11 +14,11 @@ from functools import partial
 
 from attrs import evolve, frozen
 
-from swarm.commands import output
-from swarm.commands.context import Context, ExitCode, checking_usage, fail, usage
-from swarm.commands.parse import duration_s
-from swarm.commands.progress import STEADY_S
-from swarm.commands.services.runs import tasks_of_run
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, ExitCode, checking_usage, fail, usage
+from swarm.commands.common.parse import duration_s
+from swarm.commands.common.progress import STEADY_S
+from swarm.commands.services.cron_runs import tasks_of_run
 from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, TaskId
 from swarm.ports.clock import monotonic_seconds, pause

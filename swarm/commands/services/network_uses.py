@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.commands.parse import fields_of
+from swarm.commands.common.parse import fields_of
 from swarm.commands.services.flag_values import Flags, listed
 from swarm.model.specs import ContainerSpec, NetworkUse, TaskSpec
 from swarm.model.states import NetworkMode

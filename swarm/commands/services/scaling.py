@@ -7,7 +7,7 @@ from datetime import datetime
 
 from attrs import evolve
 
-from swarm.commands.autoscale import OFF, bounds, metric, metric_text, within
+from swarm.commands.common.autoscale import OFF, bounds, metric, metric_text, within
 from swarm.commands.services.flag_values import Flags
 from swarm.model.specs import Autoscale, ServiceSpec
 from swarm.plan.autoscale import ScaleStep

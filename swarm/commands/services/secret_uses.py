@@ -11,7 +11,7 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.commands.parse import fields_of
+from swarm.commands.common.parse import fields_of
 from swarm.model.specs import ContainerSpec, FileUse, ProcessSpec, RuntimeSpec, TaskSpec
 from swarm.model.states import FileKind
 

@@ -5,9 +5,9 @@ This is the most frequently run command, so it has a module of its own and does 
 
 from __future__ import annotations
 
-from swarm.commands import listing
-from swarm.commands.context import Context
-from swarm.commands.listing import Listing
+from swarm.commands.common import listing
+from swarm.commands.common.context import Context
+from swarm.commands.common.listing import Listing
 from swarm.commands.tables import SERVICES_HEADER, mode_name, service_row
 from swarm.wire.messages.control import ListServices, ServiceView
 

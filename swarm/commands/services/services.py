@@ -10,14 +10,14 @@ from typing import Any
 
 import typer
 
-from swarm.commands import listing, output
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import Context, checking_usage, read_secret, stop, typed_name, usage
+from swarm.commands.common.input import PAYLOAD_BYTES_MAX, read_at_most, why_unreadable
+from swarm.commands.common.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.compose.source.env_files import raw_variables
-from swarm.commands.context import Context, checking_usage, read_secret, stop, typed_name, usage
-from swarm.commands.progress import Wait, wait_for_service, wait_for_services
-from swarm.commands.reading import PAYLOAD_BYTES_MAX, read_at_most, why_unreadable
+from swarm.commands.services.cron import schedule_text
 from swarm.commands.services.fields import spec_fields
 from swarm.commands.services.scaling import step_text
-from swarm.commands.services.schedule import schedule_text
 from swarm.commands.services.spec import changed_spec, new_spec, scaled_spec
 from swarm.commands.services.tasks import print_tasks, with_usage
 from swarm.commands.tables import mode_name, replicas_text, runs_text
@@ -49,7 +49,10 @@ PER_NODE = 1_000
 # --- writing -------------------------------------------------------------------------------------------------------
 def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: Wait) -> None:
     """Create a service and wait for it."""
-    from swarm.commands.services.digests import resolved, with_credentials  # only `create` and `update` pay for it
+    from swarm.commands.services.image_digests import (  # only `create` and `update` pay for it
+        resolved,
+        with_credentials,
+    )
 
     with checking_usage():
         spec = new_spec(with_contents(flags), command)
@@ -70,7 +73,7 @@ def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan
 
 def update(context: Context, who: str, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: Wait) -> None:
     """Apply the given changes to the newest version of a service."""
-    from swarm.commands.services.digests import resolved, with_credentials
+    from swarm.commands.services.image_digests import resolved, with_credentials
 
     if not flags and not command:
         usage(

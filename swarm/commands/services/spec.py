@@ -11,8 +11,9 @@ from collections.abc import Iterable, Sequence
 
 from attrs import evolve, fields
 
-from swarm.commands import parse
+from swarm.commands.common import parse
 from swarm.commands.services.after import with_after
+from swarm.commands.services.cron import with_schedule
 from swarm.commands.services.flag_values import (
     Flags,
     choice,
@@ -27,10 +28,10 @@ from swarm.commands.services.flag_values import (
 )
 from swarm.commands.services.network_uses import with_networks
 from swarm.commands.services.scaling import with_scaling
-from swarm.commands.services.schedule import with_schedule
 from swarm.commands.services.secret_uses import with_files
 from swarm.commands.tables import mode_name
-from swarm.model.cronjob import RUN_RESTARTS
+from swarm.model.canonical_form import host_entries, path_of
+from swarm.model.cron.swarm_cronjob import RUN_RESTARTS
 from swarm.model.labels import with_stop_delay
 from swarm.model.specs import (
     RESTART_DELAY_S,
@@ -53,7 +54,6 @@ from swarm.model.specs import (
     TaskSpec,
     UpdateConfig,
 )
-from swarm.model.spelling import host_entries, path_of
 from swarm.model.states import EndpointMode, FailureAction, PidMode, RestartCondition, UpdateOrder
 
 ISOLATION = tuple([field.name for field in fields(Isolation)])

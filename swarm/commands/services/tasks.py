@@ -8,9 +8,9 @@ from functools import partial
 
 from attrs import evolve
 
-from swarm.commands import listing, output
-from swarm.commands.context import Context
-from swarm.commands.listing import Listing
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import Context
+from swarm.commands.common.listing import Listing
 from swarm.model.ids import Instant
 from swarm.model.image import image_name
 from swarm.model.objects import TaskStatus

@@ -11,24 +11,24 @@ from typing import Any, TypeAlias
 
 from attrs import evolve, field, frozen
 
-from swarm.commands.compose.exported import STACK_IMAGE
+from swarm.commands.compose.cron import kept_pause
+from swarm.commands.compose.export import STACK_IMAGE
 from swarm.commands.compose.scaling import with_present_number
-from swarm.commands.compose.schedule import kept_pause
 from swarm.commands.compose.stack import Stack, StackFile
-from swarm.model.copies import CopyRule, OnLoss
+from swarm.model.canonical_form import as_stored, canonical_use
 from swarm.model.image import familiar_name, image_name
 from swarm.model.labels import STACK_LABEL
-from swarm.model.mounts import driver_volumes, owned_volumes
 from swarm.model.objects import Service, name_key, network_key
-from swarm.model.published import with_known
+from swarm.model.published_ports import with_known
 from swarm.model.rules.spec_changes import changed_fields
 from swarm.model.specs import NEWEST, ContainerSpec, FileUse, Labels, ServiceSpec, StartCondition
-from swarm.model.spelling import as_stored, canonical_use
 from swarm.model.states import HALTED, EndpointMode, FileKind
-from swarm.plan.order.circle import in_start_order
+from swarm.model.volumes.mounts import driver_volumes, owned_volumes
+from swarm.model.volumes.replicas import CopyRule, OnLoss
+from swarm.plan.start_order.cycles import in_start_order
 from swarm.runtime.message import Request
 from swarm.wire.messages.control import CreateService, RemoveService, ServiceView
-from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume
 from swarm.wire.messages.networks import CreateNetwork, NetworkView
 from swarm.wire.messages.secrets import CreateFile, FileView, FileWritten, UpdateFile
 from swarm.wire.messages.volumes import VolumeView

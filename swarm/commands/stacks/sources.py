@@ -6,12 +6,12 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from swarm.commands import output
+from swarm.commands.common import output
+from swarm.commands.common.context import usage
+from swarm.commands.common.input import read_at_most, why_unreadable
 from swarm.commands.compose.source.env_files import file_variables
 from swarm.commands.compose.source.files import ENVIRONMENT_FILE, ComposeFile
 from swarm.commands.compose.source.text import CHARACTERS_MAX
-from swarm.commands.context import usage
-from swarm.commands.reading import read_at_most, why_unreadable
 
 USUAL_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 """Searched in the current directory, in this order, when no file is named."""

@@ -11,18 +11,18 @@ from typing import Any, NoReturn
 
 from attrs import evolve, frozen
 
-from swarm.commands import listing, output
-from swarm.commands.compose.exported import compose_file, to_text
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import Context, ExitCode, stop
+from swarm.commands.common.listing import Listing
+from swarm.commands.common.progress import Wait, wait_for_service, wait_for_services
+from swarm.commands.compose.export import compose_file, to_text
 from swarm.commands.compose.source.files import ComposeFile, read_files
 from swarm.commands.compose.source.paths import rooted
-from swarm.commands.compose.source.printed import PROJECT, as_file, to_yaml
+from swarm.commands.compose.source.printer import PROJECT, as_file, to_yaml
 from swarm.commands.compose.source.text import ComposeError, Value
 from swarm.commands.compose.stack import Stack, read_stack
-from swarm.commands.context import Context, ExitCode, stop
-from swarm.commands.listing import Listing
-from swarm.commands.progress import Wait, wait_for_service, wait_for_services
 from swarm.commands.secrets import warn_of_new_line
-from swarm.commands.services.digests import container_of, resolved, with_credentials, with_image
+from swarm.commands.services.image_digests import container_of, resolved, with_credentials, with_image
 from swarm.commands.services.service_list import SERVICES
 from swarm.commands.services.services import change
 from swarm.commands.services.tasks import print_tasks

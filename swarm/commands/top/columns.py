@@ -9,9 +9,9 @@ from typing import Any
 
 from attrs import frozen
 
-from swarm.commands import output
+from swarm.commands.common import output
 from swarm.commands.services.tasks import usage_texts
-from swarm.commands.top.picture import Picture
+from swarm.commands.top.state import Picture
 from swarm.commands.ui.rows import Tone
 
 GAP = 2

@@ -9,9 +9,9 @@ from typing import Any
 
 from attrs import define, field
 
-from swarm.commands.output import counted
+from swarm.commands.common.output import counted
 from swarm.commands.top.columns import COLUMNS, GAP, List, cut, widths
-from swarm.commands.top.picture import Picture
+from swarm.commands.top.state import Picture
 from swarm.commands.ui.rows import Tone
 
 RESET, BOLD, DIM, REVERSE = "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[7m"

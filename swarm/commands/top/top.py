@@ -11,8 +11,8 @@ from typing import Any
 
 import trio
 
-from swarm.commands.context import Context, ExitCode, stop
-from swarm.commands.output import plain
+from swarm.commands.common.context import Context, ExitCode, stop
+from swarm.commands.common.output import plain
 from swarm.commands.top.columns import List
 from swarm.commands.top.screen import Screen, Wish
 from swarm.commands.top.terminal import Terminal

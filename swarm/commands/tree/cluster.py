@@ -10,8 +10,8 @@ from swarm.commands.tree.decorators import with_context, with_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, Socket, StateDir, context_of, now
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 cluster = typer.Typer(help="The cluster: settings for all of it.", **GROUP_SETTINGS)
 
@@ -206,7 +206,7 @@ def unlock(
 ) -> None:
     """Unlock this machine's manager after a restart."""
     from swarm.commands.cluster import locks
-    from swarm.commands.context import socket_of
+    from swarm.commands.common.context import socket_of
 
     locks.unlock(context_of(socket_of(socket, state_dir)), source)
 

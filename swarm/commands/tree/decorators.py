@@ -27,7 +27,7 @@ from swarm.commands.tree.options import (
 )
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
+    from swarm.commands.common.context import Context
 
 _Options = dict[str, tuple[Any, Any]]
 """The kind and the default of each."""

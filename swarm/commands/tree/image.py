@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context, with_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, now
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 app = typer.Typer(help="Images: those that nodes pass to each other without a registry.", **GROUP_SETTINGS)
 
@@ -26,7 +26,7 @@ ImageNames = Annotated[list[str], typer.Argument(metavar="IMAGE...", help="Names
 @with_list_context
 def ls(context: Context) -> None:
     """List images, the nodes that have them, and the services that need them."""
-    from swarm.commands import images
+    from swarm.commands.images import images
 
     images.list_images(context)
 
@@ -44,7 +44,7 @@ def push(
     ] = None,
 ) -> None:
     """Bring images to all nodes before a service needs them."""
-    from swarm.commands import images as commands
+    from swarm.commands.images import images as commands
 
     if over:
         commands.push_over(over, images, node or ())
@@ -56,7 +56,7 @@ def push(
 @with_context
 def receive(context: Context, wait: Wait, node: Nodes = None) -> None:
     """Read images from standard input, as `docker save` writes them, and bring them to all nodes."""
-    from swarm.commands import images as commands
+    from swarm.commands.images import images as commands
 
     commands.receive(context, node or (), wait)
 
@@ -65,7 +65,7 @@ def receive(context: Context, wait: Wait, node: Nodes = None) -> None:
 @with_context
 def rm(context: Context, images: ImageNames) -> None:
     """Delete images on all nodes that got them, unless a service needs them."""
-    from swarm.commands import images as commands
+    from swarm.commands.images import images as commands
 
     commands.remove(context, images)
 
@@ -80,7 +80,7 @@ def prune(
     ] = False,
 ) -> None:
     """Delete on all nodes what no service needs any more, rollbacks included."""
-    from swarm.commands import images
+    from swarm.commands.images import images
 
     images.prune(context, dry_run=dry_run, is_all=every)
 
@@ -105,7 +105,7 @@ def login(
     ] = None,
 ) -> None:
     """Give all nodes a login for a registry."""
-    from swarm.commands import registries
+    from swarm.commands.images import registries
 
     registries.login(context, host, username, password_stdin=password_stdin, command=refresh_command or "")
 
@@ -114,7 +114,7 @@ def login(
 @with_list_context
 def registry_ls(context: Context) -> None:
     """List the logins, and how old they are."""
-    from swarm.commands import registries
+    from swarm.commands.images import registries
 
     registries.list_logins(context, now())
 
@@ -123,6 +123,6 @@ def registry_ls(context: Context) -> None:
 @with_context
 def logout(context: Context, host: Host) -> None:
     """Take the login for a registry away from all nodes."""
-    from swarm.commands import registries
+    from swarm.commands.images import registries
 
     registries.logout(context, host)

@@ -10,7 +10,7 @@ from swarm.commands.tree.decorators import with_context
 from swarm.commands.tree.options import GROUP_SETTINGS
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
+    from swarm.commands.common.context import Context
 
 app = typer.Typer(help="Import: take over services of another cluster.", **GROUP_SETTINGS)
 
@@ -38,6 +38,6 @@ def docker(
     ] = False,
 ) -> None:
     """Create the services of a Docker Swarm here, with their networks and configs."""
-    from swarm.commands import importing
+    from swarm.commands.docker import import_services
 
-    importing.import_docker(context, service or (), host, plan_only=plan, is_move=move)
+    import_services.import_docker(context, service or (), host, plan_only=plan, is_move=move)

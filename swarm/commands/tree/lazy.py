@@ -165,7 +165,7 @@ class LazyGroup(WholeLinesGroup):
             error.show()
             code = error.exit_code
         except click.UsageError as error:
-            from swarm.commands.streams import note
+            from swarm.commands.common.streams import note
 
             text, hint = explained(error)
             note(f"error: {text}\nhint: {hint}")
@@ -179,8 +179,8 @@ class LazyGroup(WholeLinesGroup):
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
-            from swarm.commands.context import ExitCode
-            from swarm.commands.output import note
+            from swarm.commands.common.context import ExitCode
+            from swarm.commands.common.output import note
 
             note("interrupted; a change that was under way may have been made")
             raise SystemExit(int(ExitCode.INTERRUPTED)) from None

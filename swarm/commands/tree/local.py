@@ -128,7 +128,7 @@ def join(
 @app.command()
 def status(socket: Socket = None, state_dir: StateDir = None, format: Format = "table", quiet: Quiet = False) -> None:
     """Show this machine's node: role, leader, members, certificate."""
-    from swarm.commands.context import socket_of
+    from swarm.commands.common.context import socket_of
     from swarm.commands.local import status
 
     status.status(context_of(socket_of(socket, state_dir), format, quiet), now())
@@ -143,7 +143,7 @@ def leave(
     state_dir: StateDir = None,
 ) -> None:
     """Stop this node's tasks, take it out of the cluster, erase its state."""
-    from swarm.commands.context import socket_of
+    from swarm.commands.common.context import socket_of
     from swarm.commands.local import stopping
 
     stopping.leave(context_of(socket_of(socket, state_dir)), force)
@@ -159,7 +159,7 @@ def stop(
     state_dir: StateDir = None,
 ) -> None:
     """Stop this machine's daemon; its tasks keep running."""
-    from swarm.commands.context import socket_of
+    from swarm.commands.common.context import socket_of
     from swarm.commands.local import stopping
 
     stopping.stop_node(context_of(socket_of(socket, state_dir)), processes=processes)
@@ -171,7 +171,7 @@ def unit(state_dir: StateDir = None) -> None:
 
     Its first lines say how to install it.
     """
-    from swarm.commands.context import typed_path
+    from swarm.commands.common.context import typed_path
     from swarm.commands.local import unit
 
     unit.show(typed_path("--state-dir", state_dir))
@@ -199,7 +199,7 @@ def log(
 
     It also works while the manager is stopped or without a quorum.
     """
-    from swarm.commands.context import state_dir_of
+    from swarm.commands.common.context import state_dir_of
     from swarm.commands.local import log
 
     log.show(state_dir_of(state_dir), last or None, grep, format == "json")
@@ -228,7 +228,7 @@ def replay(
 
     Nothing is changed. It also works while the manager is stopped or without a quorum.
     """
-    from swarm.commands.context import state_dir_of
+    from swarm.commands.common.context import state_dir_of
     from swarm.commands.local import replay
 
     query = replay.Query(since, until, grep, differences)

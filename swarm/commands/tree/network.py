@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context, with_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, now
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
+    from swarm.commands.common.context import Context
 
 app = typer.Typer(help="Networks: where containers reach services by name.", **GROUP_SETTINGS)
 

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context, with_list_context, with_tasks_context
 from swarm.commands.tree.options import GROUP_SETTINGS, Refuse, Running, name_of, names_of, now, wait_of
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 app = typer.Typer(help="Nodes: the machines of the cluster.", **GROUP_SETTINGS)
 
@@ -24,7 +24,7 @@ Names = Annotated[list[str], names_of(completion.nodes)]
 @with_list_context
 def node_ls(context: Context, stale: bool) -> None:
     """List nodes."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
 
     nodes.list_nodes(context, stale)
 
@@ -33,7 +33,7 @@ def node_ls(context: Context, stale: bool) -> None:
 @with_context
 def node_inspect(context: Context, names: Names) -> None:
     """Show all details of nodes (`self`: this one)."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
 
     nodes.inspect(context, names, now())
 
@@ -44,7 +44,7 @@ def node_ps(
     context: Context, names: Annotated[list[str] | None, names_of(completion.nodes)] = None, running: Running = False
 ) -> None:
     """List the tasks on nodes (default: on this one)."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
 
     nodes.tasks(context, names or ["self"], not running, now())
 
@@ -52,7 +52,7 @@ def node_ps(
 def _availability(
     context: Context, names: list[str], state: str, wait: Wait | None = None, stops_stuck: bool = False
 ) -> None:
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
     from swarm.model.states import Availability
 
     wait = wait or wait_of(True, None, context.quiet)
@@ -116,7 +116,7 @@ def node_update(
     refuse: Refuse = None,
 ) -> None:
     """Change a node's labels, availability or role, or what its tasks may not do."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
 
     nodes.update(context, name, label_add or (), label_rm or (), availability, role, refuse)
 
@@ -125,7 +125,7 @@ def node_update(
 @with_context
 def node_promote(context: Context, names: Names) -> None:
     """Make nodes managers."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
     from swarm.model.states import Role
 
     nodes.set_role(context, names, Role.MANAGER)
@@ -135,7 +135,7 @@ def node_promote(context: Context, names: Names) -> None:
 @with_context
 def node_demote(context: Context, names: Names) -> None:
     """Make nodes workers."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
     from swarm.model.states import Role
 
     nodes.set_role(context, names, Role.WORKER)
@@ -149,7 +149,7 @@ def node_rm(
     force: Annotated[bool, typer.Option("--force", "-f", help="Remove it even if it is ready")] = False,
 ) -> None:
     """Forget nodes; their certificates are refused from then on."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
 
     nodes.remove(context, names, force, now())
 
@@ -162,7 +162,7 @@ def node_fence(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
 ) -> None:
     """Say that a lost node is off, so that what only one node may have starts elsewhere."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
 
     nodes.fence(context, name, yes, now())
 
@@ -174,6 +174,6 @@ def node_rotate_key(
     names: Annotated[list[str] | None, names_of(completion.nodes)] = None,
 ) -> None:
     """Replace the keys that encrypt packets between nodes (default: of all nodes)."""
-    from swarm.commands import nodes
+    from swarm.commands.cluster import nodes
 
     nodes.rotate_keys(context, names or ())

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.lazy import WholeLinesGroup
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 GROUP_SETTINGS: dict[str, Any] = {
     "cls": WholeLinesGroup,
@@ -126,7 +126,7 @@ def names_of(complete: completion.Complete) -> Any:
 
 def context_of(socket: str | None, format: str = "table", quiet: bool = False) -> Context:
     """Where and how to answer; an unknown format ends the command."""
-    from swarm.commands.context import Context, socket_path, usage
+    from swarm.commands.common.context import Context, socket_path, usage
 
     if format not in ("table", "json"):
         usage(f"--format {format!r} is not known: table or json")
@@ -137,7 +137,7 @@ def list_context_of(
     socket: str | None, format: str, quiet: bool, filter: list[str] | None = None, no_trunc: bool = False
 ) -> Context:
     """The same for a list, which takes templates and filters, too."""
-    from swarm.commands.context import Context, socket_path
+    from swarm.commands.common.context import Context, socket_path
 
     if "{{" not in format:
         context_of(socket, format)
@@ -146,8 +146,8 @@ def list_context_of(
 
 def wait_of(detach: bool, timeout: str | None, quiet: bool = False) -> Wait:
     """How to wait; a malformed time-out ends the command."""
-    from swarm.commands.context import typed_duration_s
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import typed_duration_s
+    from swarm.commands.common.progress import Wait
 
     return Wait(detach, None if timeout is None else typed_duration_s("--timeout", timeout), quiet)
 

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context, with_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, Socket, context_of, now
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 FileName = Annotated[str, typer.Argument(metavar="NAME", help="Its name", autocompletion=completion.files)]
 SomeContent = Annotated[

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context, with_list_context, with_tasks_context
 from swarm.commands.tree.options import (
     GROUP_SETTINGS,
@@ -28,8 +28,8 @@ from swarm.commands.tree.options import (
 )
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 app = typer.Typer(help="Stacks: services and everything they need, from Compose files.", **GROUP_SETTINGS)
 
@@ -71,7 +71,7 @@ def deploy(
     build: Annotated[bool, typer.Option("--build", help="Build images first, with docker compose")] = False,
 ) -> None:
     """Create or update a stack from a Compose file and wait until it runs."""
-    from swarm.commands.context import typed_choice, usage
+    from swarm.commands.common.context import typed_choice, usage
     from swarm.commands.stacks import stack
 
     if not file and name.endswith((".yaml", ".yml")):

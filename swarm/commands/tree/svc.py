@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context, with_flags, with_list_context, with_tasks_context
 from swarm.commands.tree.docker_order import CreateCommand
 from swarm.commands.tree.lazy import PanelCommand
@@ -29,8 +29,8 @@ from swarm.commands.tree.options import (
 )
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 app = typer.Typer(help="Services: create, change, watch, explain.", **GROUP_SETTINGS)
 
@@ -116,18 +116,18 @@ def svc_rollback(
 @with_context
 def svc_run(context: Context, wait: Wait, name: Name) -> None:
     """Run a job now, and wait for its verdict."""
-    from swarm.commands.services import runs
+    from swarm.commands.services import cron_runs
 
-    runs.run(context, name, wait)
+    cron_runs.run(context, name, wait)
 
 
 @app.command("runs")
 @with_context
 def svc_runs(context: Context, name: Name) -> None:
     """List the last runs of a job."""
-    from swarm.commands.services import runs
+    from swarm.commands.services import cron_runs
 
-    runs.runs(context, name)
+    cron_runs.runs(context, name)
 
 
 @app.command("rm")

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context, with_tasks_context
 from swarm.commands.tree.options import GROUP_SETTINGS, names_of, now
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 task = typer.Typer(help="Tasks: single runs of a service.", **GROUP_SETTINGS)
 
@@ -30,7 +30,7 @@ def task_ls(
     all: Annotated[bool, typer.Option("--all", "-a", help="Also tasks that have ended")] = False,
 ) -> None:
     """List tasks."""
-    from swarm.commands.context import typed_name
+    from swarm.commands.common.context import typed_name
     from swarm.commands.services import tasks
 
     of, on = typed_name("--service", service), typed_name("--node", on_node)
@@ -68,7 +68,7 @@ def rebalance(
     ] = None,
 ) -> None:
     """Move tasks to where the scheduler would place them now, one after the other."""
-    from swarm.commands import rebalance
-    from swarm.commands.context import typed_name
+    from swarm.commands.cluster import rebalance
+    from swarm.commands.common.context import typed_name
 
     rebalance.rebalance(context, typed_name("--service", service), plan, wait)

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context, with_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, now
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
-    from swarm.commands.progress import Wait
+    from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import Wait
 
 app = typer.Typer(help="Volumes: data on the nodes' disks, or made by drivers, which tasks follow.", **GROUP_SETTINGS)
 
@@ -26,18 +26,18 @@ VolumeNames = Annotated[
 @with_list_context
 def ls(context: Context, stale: bool) -> None:
     """List volumes, the nodes that have them, and the services that use them."""
-    from swarm.commands import volumes
+    from swarm.commands.volumes import local
 
-    volumes.list_volumes(context, stale, now())
+    local.list_volumes(context, stale, now())
 
 
 @app.command("inspect")
 @with_context
 def inspect(context: Context, names: VolumeNames) -> None:
     """Show volumes, their problems, and every directory that nodes have of them."""
-    from swarm.commands import volumes
+    from swarm.commands.volumes import local
 
-    volumes.inspect(context, names, now())
+    local.inspect(context, names, now())
 
 
 Home = Annotated[
@@ -136,7 +136,7 @@ def create(
     group: Group = None,
 ) -> None:
     """Describe a volume before a service uses it. Without --home, it is made where its first task runs."""
-    from swarm.commands import driver_volumes, volumes
+    from swarm.commands.volumes import csi, local
 
     own = {
         "size": size,
@@ -150,11 +150,11 @@ def create(
         "handle": handle,
         "group": group,
     }
-    wishes = volumes.Wishes(home or (), copies, copy_every, on_loss, copy_max_age)
-    if driver_volumes.is_of_driver(driver, own, wishes != volumes.Wishes()):
-        driver_volumes.create(context, name, driver or "", own)
+    wishes = local.Wishes(home or (), copies, copy_every, on_loss, copy_max_age)
+    if csi.is_of_driver(driver, own, wishes != local.Wishes()):
+        csi.create(context, name, driver or "", own)
     else:
-        volumes.update(context, name, wishes, may_create=True)
+        local.update(context, name, wishes, may_create=True)
 
 
 @app.command("update")
@@ -170,13 +170,13 @@ def update(
     availability: Availability = None,
 ) -> None:
     """Have other nodes keep copies of a volume, or say where its data is after you have moved it by hand."""
-    from swarm.commands import driver_volumes, volumes
+    from swarm.commands.volumes import csi, local
 
-    wishes = volumes.Wishes(home or (), copies, copy_every, on_loss, copy_max_age)
+    wishes = local.Wishes(home or (), copies, copy_every, on_loss, copy_max_age)
     if availability is not None:
-        driver_volumes.update(context, name, availability, wishes != volumes.Wishes())
+        csi.update(context, name, availability, wishes != local.Wishes())
     else:
-        volumes.update(context, name, wishes)
+        local.update(context, name, wishes)
 
 
 @app.command("move")
@@ -188,9 +188,9 @@ def move(
     node: Annotated[str, typer.Argument(metavar="NODE", help="Where it goes", autocompletion=completion.nodes)],
 ) -> None:
     """Move a volume with its data. Its tasks stop while the last changes are copied, and start there."""
-    from swarm.commands import volumes
+    from swarm.commands.volumes import local
 
-    volumes.move(context, name, node, wait)
+    local.move(context, name, node, wait)
 
 
 @app.command("promote")
@@ -214,7 +214,7 @@ def promote(
 
     It shows which writes the services will lose, and asks first. Nothing is deleted.
     """
-    from swarm.commands import volume_directories
+    from swarm.commands.volumes import directories as volume_directories
 
     volume_directories.promote(context, name, directory, wait, now(), is_empty=empty, is_sure=yes)
 
@@ -238,7 +238,7 @@ def prune(
 
     The primary and its current copies are never deleted.
     """
-    from swarm.commands import volume_directories
+    from swarm.commands.volumes import directories as volume_directories
 
     volume_directories.prune(context, name, directories or (), wait, is_sure=yes)
 
@@ -251,6 +251,6 @@ def rm(context: Context, names: VolumeNames, force: Force = False) -> None:
     A later service uses that data if it can run on its node, and otherwise starts empty. Drivers delete their volumes with the
     data, unless these existed before.
     """
-    from swarm.commands import volumes
+    from swarm.commands.volumes import local
 
-    volumes.remove(context, names, force)
+    local.remove(context, names, force)

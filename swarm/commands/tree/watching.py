@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.options import GROUP_SETTINGS, Filter, Format, Socket, context_of, list_context_of, now
 
 app = typer.Typer(help="", **GROUP_SETTINGS)
@@ -60,7 +60,7 @@ def events(
 
     Filters: type, action, name, id, service, node, by; as in --filter type=task --filter action=fail
     """
-    from swarm.commands import events
+    from swarm.commands.diagnostics import events
 
     context = context_of(socket, format)
     events.events(
@@ -99,7 +99,7 @@ def audit(
 
     For admins. Records are shown oldest first, and must match every filter.
     """
-    from swarm.commands import audit
+    from swarm.commands.diagnostics import audit
 
     options = audit.AuditOptions(user, object, action, tuple(result or ()), since, until, limit)
     audit.show_records(context_of(socket, format), options, now())
@@ -134,7 +134,7 @@ def doctor(
 
     Exit code 0: nothing is wrong. 1: there are findings. Suggestions do not count.
     """
-    from swarm.commands import doctor
-    from swarm.commands.context import typed_name
+    from swarm.commands.common.context import typed_name
+    from swarm.commands.diagnostics import doctor
 
     doctor.examine(context_of(socket, format), typed_name("--node", node), all_pairs, images)

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands import completion
+from swarm.commands.common import completion
 from swarm.commands.tree.decorators import with_context
 from swarm.commands.tree.options import GROUP_SETTINGS, names_of, wait_of
 from swarm.commands.tree.stack import ComposeFiles, StackName
 
 if TYPE_CHECKING:
-    from swarm.commands.context import Context
+    from swarm.commands.common.context import Context
 
 foresee = typer.Typer(help="What if: see what would become of the tasks. Nothing is changed.", **GROUP_SETTINGS)
 
@@ -23,8 +23,8 @@ Names = Annotated[list[str], names_of(completion.nodes)]
 @with_context
 def lose(context: Context, names: Names) -> None:
     """Show what happens if these machines are lost at once: what moves, what waits, whether the managers can decide."""
-    from swarm.commands import what_if
-    from swarm.wire.messages.foresight import Foresee
+    from swarm.commands.diagnostics import what_if
+    from swarm.wire.messages.what_if import Foresee
 
     what_if.show(context, Foresee(lost=tuple(names)))
 
@@ -33,8 +33,8 @@ def lose(context: Context, names: Names) -> None:
 @with_context
 def drain(context: Context, names: Names) -> None:
     """Show where the tasks of these nodes would go."""
-    from swarm.commands import what_if
-    from swarm.wire.messages.foresight import Foresee
+    from swarm.commands.diagnostics import what_if
+    from swarm.wire.messages.what_if import Foresee
 
     what_if.show(context, Foresee(drained=tuple(names)))
 
@@ -52,8 +52,8 @@ def add(
     ] = "",
 ) -> None:
     """Show which tasks would start on new machines."""
-    from swarm.commands import what_if
-    from swarm.wire.messages.foresight import Foresee
+    from swarm.commands.diagnostics import what_if
+    from swarm.wire.messages.what_if import Foresee
 
     what_if.show(context, Foresee(added=number, like=like))
 
@@ -102,6 +102,6 @@ def drill(
     It stands still with all its tasks, and resumes automatically. The command shows first what would happen, and refuses if
     something is missing already or data would be lost.
     """
-    from swarm.commands import drill as drills
+    from swarm.commands.diagnostics import drill as drills
 
     drills.run(context, kind, node, lasts, yes, accept_data_loss)

@@ -10,13 +10,13 @@ from typing import Any, TypeAlias
 
 from attrs import fields, frozen
 
-from swarm.commands.output import size
+from swarm.commands.common.output import size
 from swarm.commands.services.tasks import cpu_text, open_ports_text
 from swarm.commands.tables import mode_name, ports_text, runs_text
 from swarm.model.image import image_name
 from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, Role, TaskState, UpdateState
 from swarm.model.usage import TaskUsage
-from swarm.plan.narration import Action, ClusterEvent, Subject
+from swarm.plan.cluster_events import Action, ClusterEvent, Subject
 from swarm.plan.volumes.events import VolumeAction
 from swarm.wire.messages.control import NodeView, ServiceView, ServiceWhy, SlotWhy, TaskView
 from swarm.wire.messages.overview import ClusterChanges

@@ -17,13 +17,13 @@ from urllib.parse import quote
 
 import trio
 
-from swarm.commands import output
-from swarm.commands.context import Context, ExitCode, stop, usage
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, ExitCode, stop, usage
 from swarm.commands.ui.daemon import Daemon
 from swarm.commands.ui.site import Site
 from swarm.http.server import Server
 from swarm.ports.entropy import SystemEntropy
-from swarm.ports.system.newer_calls import spawn_session
+from swarm.ports.system.syscalls import spawn_session
 from swarm.wire.messages.control import GetCluster, GetService
 
 HOST = "127.0.0.1"

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve, frozen
 
-from swarm.docker_api.came import Came
-from swarm.docker_api.fields.kinds import (
+from swarm.docker_api.fields.converters import (
     COUNT_TEXT,
     DURATION,
     HOSTS,
@@ -26,6 +25,7 @@ from swarm.docker_api.fields.kinds import (
     unsigned,
 )
 from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section, nested
+from swarm.docker_api.json_field import Came
 from swarm.model.rules.containers import TMPFS_MODE_MAX
 from swarm.model.specs import (
     CREATED,

@@ -10,10 +10,8 @@ from typing import Any
 
 from attrs import evolve, frozen
 
-from swarm.docker_api.came import Came
-from swarm.docker_api.directory import BRIDGE, HOST
 from swarm.docker_api.fields.container import Runtime
-from swarm.docker_api.fields.kinds import (
+from swarm.docker_api.fields.converters import (
     DURATION,
     MAP,
     NUMBER,
@@ -27,7 +25,10 @@ from swarm.docker_api.fields.kinds import (
     unsigned,
 )
 from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section, nested
+from swarm.docker_api.json_field import Came
+from swarm.docker_api.object_index import BRIDGE, HOST
 from swarm.docker_api.sizes import check_service_size
+from swarm.model.canonical_form import as_stored
 from swarm.model.specs import (
     ContainerSpec,
     GenericResource,
@@ -42,7 +43,6 @@ from swarm.model.specs import (
     TaskSpec,
     UpdateConfig,
 )
-from swarm.model.spelling import as_stored
 from swarm.model.states import (
     EndpointMode,
     FailureAction,

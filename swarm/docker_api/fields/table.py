@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeAlias
 
 from attrs import evolve, frozen
 
-from swarm.docker_api.came import Came
+from swarm.docker_api.json_field import Came
 from swarm.model.states import FileKind
 
 Json: TypeAlias = Any

@@ -5,8 +5,6 @@ Importing this package loads nothing of the Docker SDK, so that a node without a
 
 from typing import TYPE_CHECKING, Any
 
-from swarm.moved import keep
-
 if TYPE_CHECKING:
     from swarm.executors.docker.executor import DockerExecutor, factory
 
@@ -20,23 +18,3 @@ def __getattr__(name: str) -> Any:
     from swarm.executors.docker import executor
 
     return getattr(executor, name)
-
-
-# Released module names that still work, and where each is.
-_RELEASED = {
-    "askers": "cluster_networks.askers",
-    "network_config": "cluster_networks.config",
-    "networks": "cluster_networks.networks",
-    "context": "connection.engine",
-    "connection.context": "connection.engine",
-    "copies": "listings",
-    "lookalikes": "listings",
-    "refusals": "inspected",
-    "connection.refusals": "inspected",
-    "events": "engine_events",
-    "images": "pulls",
-    "volumes": "task_volumes",
-    **{name: f"connection.{name}" for name in ("client", "engine", "streams")},
-}
-for _old, _new in _RELEASED.items():
-    keep(f"{__name__}.{_old}", f"{__name__}.{_new}")

@@ -13,7 +13,7 @@ from attrs import define
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.connection.calls import EngineCalls, Hijacked, refusal
 from swarm.executors.docker.redaction import hide_mount_options
-from swarm.executors.programs import Copy, FileStat, Output, PlainStreams
+from swarm.executors.exec import Copy, FileStat, Output, PlainStreams
 from swarm.http.client import BadAnswer
 from swarm.http.values import Response
 

@@ -10,8 +10,8 @@ import math
 from typing import TypeAlias
 
 from swarm.executors.base import ExecutorError, Workload
-from swarm.model.powers import GPU
-from swarm.model.shares import without_login
+from swarm.model.canonical_form import host_entries, ulimit
+from swarm.model.host_privileges import GPU
 from swarm.model.specs import (
     ANYWHERE,
     CREATED,
@@ -27,8 +27,8 @@ from swarm.model.specs import (
     Mount,
     Port,
 )
-from swarm.model.spelling import host_entries, ulimit
 from swarm.model.states import MountType, NetworkMode, PidMode, PublishMode
+from swarm.model.volumes.network_shares import without_login
 from swarm.plan.networks.stacks import find_stack
 
 Json: TypeAlias = "str | int | float | bool | list[Json] | dict[str, Json] | None"

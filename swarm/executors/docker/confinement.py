@@ -13,16 +13,16 @@ from typing import Any
 from attrs import evolve
 
 from swarm.executors.base import ExecutorError, Workload
-from swarm.executors.docker.companions import OF_CONTAINER
 from swarm.executors.docker.config import RESOLVER_FILE, stack_network_name
 from swarm.executors.docker.connection.engine import Engine
+from swarm.executors.docker.sidecars import OF_CONTAINER
 from swarm.model.access import values
 from swarm.model.access.privileges import ROOT_EQUIVALENT, Privilege
 from swarm.model.access.volume_options import classify_volume
 from swarm.model.addresses.subnets import bridge_name
-from swarm.model.people import CPU, MEMORY, is_in_stack
-from swarm.model.quote import brief
 from swarm.model.specs import Confinement, ContainerSpec
+from swarm.model.text.quote import brief
+from swarm.model.users import CPU, MEMORY, is_in_stack
 
 _FREE_KEYS = frozenset({
     "Image", "Env", "Labels", "Tty", "OpenStdin", "StopTimeout", "HostConfig", "Entrypoint", "Cmd", "WorkingDir", "User",

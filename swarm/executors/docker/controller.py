@@ -24,7 +24,6 @@ from swarm.executors.base import ExecutorError, Exit, LogOptions, Running, TaskE
 from swarm.executors.docker.api_socket import links_archive, with_api_socket
 from swarm.executors.docker.archives import file_stat, open_archive
 from swarm.executors.docker.cluster_networks.config import addresses_of, reached_at
-from swarm.executors.docker.companions import companion_of
 from swarm.executors.docker.config import (
     LABEL_CLUSTER_ID,
     host_ports,
@@ -32,7 +31,9 @@ from swarm.executors.docker.config import (
     stop_grace_s,
 )
 from swarm.executors.docker.connection.engine import EngineRefused
-from swarm.executors.docker.inspected import (
+from swarm.executors.docker.creation import OwnContainer, Services
+from swarm.executors.docker.foreign_writers import refuse_second_writer
+from swarm.executors.docker.inspection import (
     CREATED,
     ENDED,
     bound_ports,
@@ -47,19 +48,18 @@ from swarm.executors.docker.inspected import (
     is_unhealthy,
     start_refusal,
 )
-from swarm.executors.docker.inspected import first_ids as first_ids  # released here
-from swarm.executors.docker.inspected import health_retries as health_retries  # released here
-from swarm.executors.docker.making import OwnContainer, Services
-from swarm.executors.docker.neighbours import refuse_second_writer
+from swarm.executors.docker.inspection import first_ids as first_ids  # released here
+from swarm.executors.docker.inspection import health_retries as health_retries  # released here
 from swarm.executors.docker.output import ContainerOutput, Pump
 from swarm.executors.docker.redaction import redact_logins
 from swarm.executors.docker.removal import insisting, remove_container
-from swarm.executors.first import first_of
-from swarm.executors.programs import Copy, FileStat, Program, RunningProgram
+from swarm.executors.docker.sidecars import companion_of
+from swarm.executors.exec import Copy, FileStat, Program, RunningProgram
+from swarm.executors.race import first_of
 from swarm.model.objects import PortStatus
-from swarm.model.shares import named_shares
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
+from swarm.model.volumes.network_shares import named_shares
 from swarm.runtime.errors import flatten_errors
 
 P = ParamSpec("P")

@@ -14,6 +14,7 @@ from typing import Any
 
 import trio
 
+from swarm.backoff import Backoff
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
@@ -21,7 +22,6 @@ from swarm.executors.docker.connection.streams import LongAnswer
 from swarm.executors.docker.listings import containers_with, list_containers
 from swarm.model.ids import NodeId, TaskId
 from swarm.ports import threads
-from swarm.runtime.backoff import Backoff
 
 RECONNECT_S_MIN = 0.2
 RECONNECT_S_MAX = 10.0

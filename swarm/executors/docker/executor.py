@@ -15,7 +15,6 @@ from typing import Any
 import trio
 from attrs import evolve
 
-from swarm.executors.abilities import Asker, BroughtImage, ClusterImages, Stray
 from swarm.executors.base import (
     NETWORK_PLUGIN,
     ExecutorContext,
@@ -24,7 +23,8 @@ from swarm.executors.base import (
     LogOptions,
     Workload,
 )
-from swarm.executors.docker.cluster_networks.askers import Askers
+from swarm.executors.capabilities import Asker, BroughtImage, ClusterImages, Stray
+from swarm.executors.docker.cluster_networks.dns_clients import Askers
 from swarm.executors.docker.cluster_networks.networks import Networks
 from swarm.executors.docker.config import (
     LABEL_CLUSTER_ID,
@@ -35,23 +35,23 @@ from swarm.executors.docker.config import (
 )
 from swarm.executors.docker.connection.calls import EngineCalls
 from swarm.executors.docker.connection.engine import Engine, remedy
-from swarm.executors.docker.container_programs import ContainerPrograms
+from swarm.executors.docker.container_exec import ContainerPrograms
 from swarm.executors.docker.controller import DockerController
+from swarm.executors.docker.creation import Services
 from swarm.executors.docker.engine_events import Changes, EventStream
-from swarm.executors.docker.inspected import is_running
+from swarm.executors.docker.image_pulls import Images
+from swarm.executors.docker.inspection import is_running
 from swarm.executors.docker.listings import Listings, containers_with, is_copy, list_containers
-from swarm.executors.docker.making import Services
 from swarm.executors.docker.output import ContainerLogs, Pump
-from swarm.executors.docker.pulls import Images
 from swarm.executors.docker.removal import insisting, remove_container
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.stats import Stats
-from swarm.executors.guards import Guarding
+from swarm.executors.lease_guards import Guarding
 from swarm.executors.measuring import Consumption
 from swarm.executors.template import expand_workload
 from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.host_privileges import GPU
 from swarm.model.ids import ClusterId, NodeId, TaskId
-from swarm.model.powers import GPU
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
 from swarm.plan.nodes.offers import offering
 from swarm.ports import threads

@@ -17,8 +17,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from swarm.executors.base import Workload
-from swarm.model.shares import login_of
 from swarm.model.specs import Mount
+from swarm.model.volumes.network_shares import login_of
 from swarm.ports.storage import disk
 
 HIDDEN = "***"

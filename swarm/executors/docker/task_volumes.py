@@ -27,9 +27,9 @@ from swarm.executors.docker.config import (
 )
 from swarm.executors.docker.confinement import check_new_volume
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.shares import LOGIN_KEYS, login_of, with_login
 from swarm.model.specs import EXTERNAL, ContainerSpec, GlobalJob, Mount, ReplicatedJob
 from swarm.model.states import MountType
+from swarm.model.volumes.network_shares import LOGIN_KEYS, login_of, with_login
 from swarm.ports.storage import disk
 
 WITH_SUBPATHS = (1, 45)

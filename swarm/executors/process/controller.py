@@ -12,6 +12,7 @@ from functools import partial
 
 import trio
 
+from swarm.backoff import Backoff
 from swarm.executors.base import (
     ExecutorError,
     Exit,
@@ -23,23 +24,22 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
+from swarm.executors.exec import Copy, FileStat, Program
 from swarm.executors.files import KEPT, hand_over, let_in
-from swarm.executors.process.badge import badge_of
+from swarm.executors.process.disk_state import Remains
 from swarm.executors.process.health import HealthProbe, has_test, rhythm_of
 from swarm.executors.process.launch import Launch, stop_signal_number
 from swarm.executors.process.layout import Layout
 from swarm.executors.process.output import Output
-from swarm.executors.process.process_programs import Neighbourhood, ProgramBeside
+from swarm.executors.process.process_exec import Neighbourhood, ProgramBeside
+from swarm.executors.process.process_tag import badge_of
 from swarm.executors.process.record import TaskRecord
-from swarm.executors.process.remains import Remains
 from swarm.executors.process.shim import RECORD_FD, Stage, is_not_yet_the_command
-from swarm.executors.programs import Copy, FileStat, Program
 from swarm.model.specs import STOP_GRACE_S, ProcessSpec
 from swarm.ports import probes
 from swarm.ports.probes import Probe, ProbeResult
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, processes
-from swarm.runtime.backoff import Backoff
 
 START_TIMEOUT_S = 30.0
 """Seconds from the shell's start to the command's exec. That takes a few milliseconds, or seconds on an overloaded

@@ -13,20 +13,20 @@ from contextlib import suppress
 import trio
 from attrs import evolve
 
-from swarm.executors.abilities import Stray
 from swarm.executors.base import ExecutorContext, ExecutorError, ExecutorUnavailable, Stream, TemporaryError, Workload
-from swarm.executors.guards import Guarding
+from swarm.executors.capabilities import Stray
+from swarm.executors.lease_guards import Guarding
 from swarm.executors.measuring import Consumption
-from swarm.executors.process.badge import badge_of
-from swarm.executors.process.census import Census
 from swarm.executors.process.controller import ProcessController
+from swarm.executors.process.disk_state import Remains
 from swarm.executors.process.launch import TASK_ID_VARIABLE, Launch, prepare_check, prepare_launch
 from swarm.executors.process.layout import Layout
-from swarm.executors.process.process_programs import Neighbourhood
-from swarm.executors.process.remains import Remains
+from swarm.executors.process.log_rotation import tend
+from swarm.executors.process.process_exec import Neighbourhood
+from swarm.executors.process.process_scan import Census
+from swarm.executors.process.process_tag import badge_of
 from swarm.executors.process.shim import RECORD_FD, SHELL, is_supervisor
-from swarm.executors.process.tending import tend
-from swarm.executors.process.witness import Witness
+from swarm.executors.process.write_order import Witness
 from swarm.executors.template import expand_workload
 from swarm.model.ids import NodeId, TaskId, is_id
 from swarm.model.process_limits import LIMIT_PLUGIN
@@ -36,7 +36,7 @@ from swarm.ports.probes import Probe
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, machine, processes
 from swarm.ports.system.guards import Marks
-from swarm.ports.system.process_room import ProcessRoom, process_room
+from swarm.ports.system.pid_capacity import ProcessRoom, process_room
 
 KIND = "process"
 TEND_PERIOD_S = 1.0

@@ -13,8 +13,8 @@ from functools import partial
 import trio
 from attrs import frozen
 
-from swarm.executors.first import first_of
-from swarm.executors.process.remains import Remains
+from swarm.executors.process.disk_state import Remains
+from swarm.executors.race import first_of
 from swarm.model.specs import HealthCheck
 from swarm.ports.probes import ProbeResult
 from swarm.ports.system import processes

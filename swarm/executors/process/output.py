@@ -16,8 +16,8 @@ import trio
 from swarm.executors.base import LineEnd, LogLine, LogOptions, Stream
 from swarm.executors.lines import last_lines, separate
 from swarm.executors.process.layout import Layout
-from swarm.executors.process.marks import Timeline, decode_marks, decode_marks_from
-from swarm.executors.process.tending import DROPPED, gap_at_start, mark
+from swarm.executors.process.log_rotation import DROPPED, gap_at_start, mark
+from swarm.executors.process.time_marks import Timeline, decode_marks, decode_marks_from
 from swarm.model.ids import Instant
 from swarm.ports.storage import disk
 

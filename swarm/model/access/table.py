@@ -12,8 +12,7 @@ from collections.abc import Hashable, Iterator, Mapping
 from attrs import evolve
 
 from swarm.model.access import values
-from swarm.model.access.privileges import Privilege, Requirement
-from swarm.model.access.verdicts import (
+from swarm.model.access.field_rules import (
     FREE,
     NESTED,
     AllowList,
@@ -27,11 +26,9 @@ from swarm.model.access.verdicts import (
     require_ownership,
     require_privilege,
 )
+from swarm.model.access.privileges import Privilege, Requirement
 from swarm.model.access.volume_options import classify_volume
 from swarm.model.labels import STACK_LABEL
-from swarm.model.mounts import group_of
-from swarm.model.quote import brief, quoted
-from swarm.model.shares import LOGIN
 from swarm.model.specs import (
     Autoscale,
     Confinement,
@@ -66,6 +63,9 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import MountType
+from swarm.model.text.quote import brief, quoted
+from swarm.model.volumes.mounts import group_of
+from swarm.model.volumes.network_shares import LOGIN
 
 MOUNT_OPTION = "--mount (volumes)"
 SIDECAR_OPTION = "--network (network_mode)"

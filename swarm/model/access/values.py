@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 
 from swarm.model.access.privileges import Privilege
-from swarm.model.spelling import capability
+from swarm.model.canonical_form import capability
 
 CAPABILITIES = frozenset({
     "AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "SETFCAP", "SETGID",

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 from swarm.model.access.privileges import Privilege
 from swarm.model.access.values import is_safe_tmpfs_option
-from swarm.model.shares import LOGIN, LOGIN_KEYS, REMOUNT_FLAGS
+from swarm.model.volumes.network_shares import LOGIN, LOGIN_KEYS, REMOUNT_FLAGS
 
 _LOCAL_KEYS = frozenset({"type", "device", "o", "size", LOGIN})
 _SMB_SHARE = re.compile(r"//[^/]+/.+")

@@ -14,7 +14,7 @@ from ipaddress import IPv6Network
 from attrs import frozen
 
 from swarm.model.ids import ClusterId, NodeNumber
-from swarm.model.quote import quoted
+from swarm.model.text.quote import quoted
 
 UNIQUE_LOCAL = IPv6Network("fc00::/7")
 """Private addresses (RFC 4193, section 3.1)."""

@@ -19,8 +19,8 @@ from ipaddress import IPv4Network, ip_network
 
 from attrs import field, frozen
 
-from swarm.model.addresses.mesh import NODES, NUMBER_MAX
 from swarm.model.addresses.networks_ipv6 import part_of
+from swarm.model.addresses.published_ports import NODES, NUMBER_MAX
 from swarm.model.ids import NodeNumber
 from swarm.model.objects import Network
 from swarm.model.specs import Labels

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import lru_cache
 from ipaddress import IPv6Address, IPv6Network, ip_address
 
-from swarm.model.addresses.mesh import NODES, TUNNEL_DEVICES, TUNNEL_PORTS, tunnel_address
+from swarm.model.addresses.published_ports import NODES, TUNNEL_DEVICES, TUNNEL_PORTS, tunnel_address
 from swarm.model.ids import NodeNumber
 
 NODES_6 = IPv6Network("fd73:776d:7467::/64")

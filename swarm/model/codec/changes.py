@@ -23,8 +23,8 @@ from swarm.model.audit import AuditPage
 from swarm.model.changes import Advance, AppendAudit, Assign, Change, Create, Delete, Group, Update
 from swarm.model.codec.columns import codec_of
 from swarm.model.codec.plain import PlainError, decoder, encoder
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
+from swarm.model.volumes.csi import DriverVolume
 
 FORMAT = 1
 ENTRY_BYTES_MAX = 3 << 19

@@ -11,12 +11,12 @@ from collections import Counter
 from collections.abc import Iterator
 from difflib import get_close_matches
 
-from swarm.model.mounts import group_of
-from swarm.model.quote import brief, quoted
+from swarm.model.canonical_form import capability, host_entries, path_of, ulimit
 from swarm.model.rules.network_rules import is_address
 from swarm.model.specs import ANYWHERE, CREATED, EXTERNAL, NONRECURSIVE, PROPAGATIONS, ContainerSpec, LogDriver, Mount
-from swarm.model.spelling import capability, host_entries, path_of, ulimit
 from swarm.model.states import MountType, NetworkMode
+from swarm.model.text.quote import brief, quoted
+from swarm.model.volumes.mounts import group_of
 
 PATH_LENGTH_MAX = 4095
 """The kernel accepts no longer paths."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from urllib.parse import urlsplit
 
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.quote import quoted
+from swarm.model.text.quote import quoted
 
 SIGNERS_MAX = 3
 """External CAs. They are asked one after the other, and a node that joins waits 15 s."""

@@ -16,10 +16,10 @@ from typing import Any
 import attrs
 from attrs import frozen
 
-from swarm.model.quote import quoted
 from swarm.model.rules.network_rules import NETWORKS_OF_TASK_MAX
 from swarm.model.rules.secret_rules import FILES_OF_TASK_MAX
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
+from swarm.model.text.quote import quoted
 
 TASKS_MAX = 1_000_000
 """The maximum number of tasks of one service. Their records take about 1 GB.

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 
 from swarm.model.objects import network_key
-from swarm.model.quote import brief, quoted
 from swarm.model.specs import ContainerSpec, NetworkUse, TaskSpec
 from swarm.model.states import NetworkMode
+from swarm.model.text.quote import brief, quoted
 
 ALIAS_LENGTH_MAX = 253
 """Characters of a whole DNS name (RFC 1035, section 2.3.4). Each label of it may have 63."""

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from math import isfinite
 from urllib.parse import urlsplit
 
-from swarm.model.quote import quoted
 from swarm.model.rules.limits import TASKS_MAX
 from swarm.model.specs import GenericSpec, Measure, Replicated, ScaleMetric, ServiceSpec
 from swarm.model.specs.autoscale import SHARES
 from swarm.model.states import UpdateOrder
+from swarm.model.text.quote import quoted
 
 PERCENT_MAX = 10_000.0
 

@@ -7,9 +7,9 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from posixpath import normpath
 
-from swarm.model.quote import brief, quoted
 from swarm.model.specs import ContainerSpec, FileUse, TaskSpec
 from swarm.model.states import FileKind
+from swarm.model.text.quote import brief, quoted
 
 FILE_NAME_LENGTH_MAX = 64
 FILE_BYTES_MAX = {FileKind.SECRET: 500 * 1024 - 1, FileKind.CONFIG: 1000 * 1024 - 1}

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import attrs
 
+from swarm.model.canonical_form import canonical, canonical_use
 from swarm.model.image import short_image
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
-from swarm.model.spelling import canonical, canonical_use
 
 _IN_WORDS = ("runtime", "files", "networks")
 """Fields of a task's spec whose changes are described one by one."""

@@ -15,18 +15,16 @@ from signal import Signals
 from zoneinfo import ZoneInfo, available_timezones
 
 from swarm.model.addresses.subnets import PREFIX_MAX, PREFIX_MIN, pool_problem
-from swarm.model.constraints import ConstraintError, key_problem, parse
-from swarm.model.crontab import times_of
+from swarm.model.cron.crontab import times_of
 from swarm.model.image import image_problem
 from swarm.model.labels import STOP_DELAY_LABEL, stop_delay_s
-from swarm.model.quote import brief, quoted
+from swarm.model.placement.constraints import ConstraintError, key_problem, parse
 from swarm.model.rules.containers import engine_problems, log_problems
 from swarm.model.rules.limits import TASKS_MAX as TASKS_MAX
 from swarm.model.rules.limits import length_problems
 from swarm.model.rules.network_rules import is_address, network_use_problems, resolver_problems
 from swarm.model.rules.scaling import at_most_one_problems, scaling_problems
 from swarm.model.rules.secret_rules import use_problems
-from swarm.model.shares import login_problem
 from swarm.model.specs import (
     ClusterSettings,
     ContainerSpec,
@@ -43,6 +41,8 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import PublishMode
+from swarm.model.text.quote import brief, quoted
+from swarm.model.volumes.network_shares import login_problem
 
 NAME_LENGTH_MAX = 63
 PROBLEMS_MAX = 20

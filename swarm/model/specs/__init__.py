@@ -7,7 +7,8 @@ Durations are seconds, sizes are bytes, CPU is nano-CPUs (10**9 is one core).
 
 from swarm.model.specs.autoscale import Autoscale, Measure, ScaleMetric
 from swarm.model.specs.confinement import Confinement
-from swarm.model.specs.driver_volumes import DriverDescription, DriverVolumeSpec, Topology
+from swarm.model.specs.cron import Overlap, Schedule
+from swarm.model.specs.csi_volumes import DriverDescription, DriverVolumeSpec, Topology
 from swarm.model.specs.nodes import (
     FIRST_VERSION,
     FOUNDING_HEARTBEAT_S,
@@ -20,7 +21,6 @@ from swarm.model.specs.nodes import (
     RaftSettings,
     TunnelKey,
 )
-from swarm.model.specs.order import Dependency, StartCondition
 from swarm.model.specs.runtimes import (
     ANYWHERE,
     CREATED,
@@ -37,7 +37,6 @@ from swarm.model.specs.runtimes import (
     ProcessSpec,
     RuntimeSpec,
 )
-from swarm.model.specs.schedule import Overlap, Schedule
 from swarm.model.specs.services import (
     NANO_CPUS_PER_CORE,
     NEWEST,
@@ -64,6 +63,7 @@ from swarm.model.specs.services import (
     TaskSpec,
     UpdateConfig,
 )
+from swarm.model.specs.start_order import Dependency, StartCondition
 
 __all__ = [
     "ANYWHERE",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.specs.driver_volumes import DriverDescription
+from swarm.model.specs.csi_volumes import DriverDescription
 from swarm.model.specs.runtimes import Labels
 from swarm.model.specs.services import NO_RESOURCES, Platform, Resources
 from swarm.model.states import Availability, Membership, Role
@@ -46,7 +46,7 @@ class NodeSpec:
     availability: Availability = Availability.ACTIVE
     refuses: tuple[str, ...] = ()
     """Kinds of power over the machine that no new task gets here, beside those that the machine refuses itself: see
-    `model/powers.py`. Sorted."""
+    `model/host_privileges.py`. Sorted."""
     stops_stuck: bool = False
     """While the node is drained, a task that fits on no other node stops instead of running on."""
 

@@ -9,9 +9,9 @@ from attrs import field, frozen
 from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale
 from swarm.model.specs.confinement import Confinement
-from swarm.model.specs.order import Dependency
+from swarm.model.specs.cron import Schedule
 from swarm.model.specs.runtimes import ContainerSpec, GenericSpec, Labels, ProcessSpec, RuntimeSpec
-from swarm.model.specs.schedule import Schedule
+from swarm.model.specs.start_order import Dependency
 from swarm.model.states import (
     EndpointMode,
     FailureAction,

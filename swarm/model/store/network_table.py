@@ -11,7 +11,7 @@ from swarm.model.addresses.subnets import highest_number
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Network, Revision, Service, network_key
 from swarm.model.specs import FIRST_VERSION, NetworkUse, TaskSpec
-from swarm.model.store.users import Users, put_user
+from swarm.model.store.consumers import Users, put_user
 from swarm.model.versions import network_version
 
 

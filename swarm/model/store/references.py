@@ -1,7 +1,7 @@
 """What a service's tasks need from the cluster: secrets, configs and networks, each by its store key.
 
 The store refuses a revision that needs a missing one, and refuses to remove one that a service still needs: see
-`judge.py`.
+`validator.py`.
 """
 
 from __future__ import annotations

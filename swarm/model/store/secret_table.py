@@ -12,7 +12,7 @@ from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile, Revision, name_key
 from swarm.model.specs import FileUse
 from swarm.model.states import FileKind
-from swarm.model.store.users import Users, put_user
+from swarm.model.store.consumers import Users, put_user
 
 
 class FileTable:

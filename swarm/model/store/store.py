@@ -1,6 +1,6 @@
 """The replicated store: applies committed groups of changes, with the same result on every member.
 
-Each group is applied as a whole or not at all. It is first checked, then stored (`judge.py`). Nothing is written until
+Each group is applied as a whole or not at all. It is first checked, then stored (`validator.py`). Nothing is written until
 its last change has passed, so a refusal leaves no trace and nothing has to be undone. The changes that arrive by the
 hundred thousand (a new task, `Assign` or `Advance` alone in their group) take a faster path without an overlay. Only
 committed entries may reach `apply`. Nothing here reads a clock or draws a random number, and no group's content raises
@@ -14,13 +14,13 @@ from typing import cast
 
 from swarm.model.changes import Advance, Assign, Create, Group, GroupResult, Kind
 from swarm.model.codec.construct import constructor_of
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.events import Event
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
-from swarm.model.store.judge import Judge, Refused, kind_of
 from swarm.model.store.tables import Tables
 from swarm.model.store.task_changes import advanced, assigned, judge_assign, judge_task, with_version
+from swarm.model.store.validator import Judge, Refused, kind_of
+from swarm.model.volumes.csi import DriverVolume
 
 __all__ = ["Store", "kind_of"]
 

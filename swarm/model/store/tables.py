@@ -2,7 +2,7 @@
 
 Rows change only through the `_put_*(before, after)` methods, which update every index by the difference, so the cost
 depends on the change. Indexes hold ids, not objects: a status report replaces one entry of one table and touches
-nothing else. Changes are checked elsewhere, in `judge.py` and `task_changes.py`.
+nothing else. Changes are checked elsewhere, in `validator.py` and `task_changes.py`.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from attrs import evolve
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Kind
 from swarm.model.codec.construct import copier_of
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
-from swarm.model.resources import NodeUsage
+from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import COMPLETE, PENDING, RUNNING
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.idset import PrefixIndex, each, with_id, without_id
 from swarm.model.store.network_table import NetworkTable
-from swarm.model.store.published import PublishedTable
+from swarm.model.store.published_port_table import PublishedTable
 from swarm.model.store.secret_table import FileTable
+from swarm.model.store.service_index import Lineage, PendingTasks, ServiceSlots, ServiceTasks
 from swarm.model.store.sharing import SharedSpecs
-from swarm.model.store.sums import NO_USAGE, NodeTasks, RevisionUse
-from swarm.model.store.views import Lineage, PendingTasks, ServiceSlots, ServiceTasks
+from swarm.model.store.usage_totals import NO_USAGE, NodeTasks, RevisionUse
 from swarm.model.store.volume_table import VolumeTable
+from swarm.model.volumes.csi import DriverVolume
 
 _with_ids = copier_of(Task, "service_id", "node_id")
 

@@ -13,11 +13,11 @@ from typing import Protocol
 
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Cluster, Node, Revision, Service, StoreObject, Task
-from swarm.model.resources import NodeUsage
+from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.network_table import NetworkTable
-from swarm.model.store.published import PublishedTable
+from swarm.model.store.published_port_table import PublishedTable
 from swarm.model.store.secret_table import FileTable
 from swarm.model.store.volume_table import VolumeTable
 

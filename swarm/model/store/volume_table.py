@@ -6,11 +6,18 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from swarm.model.ids import ServiceId, Slot
-from swarm.model.mounts import guess_slots, is_plain_template, local_volumes, reveals_slot, strip_digits, volume_names
 from swarm.model.objects import Revision, Volume
 from swarm.model.specs import ContainerSpec
-from swarm.model.store.driver_volumes import DriverVolumeTable
-from swarm.model.store.users import Users, put_user
+from swarm.model.store.consumers import Users, put_user
+from swarm.model.store.csi_volume_table import DriverVolumeTable
+from swarm.model.volumes.mounts import (
+    guess_slots,
+    is_plain_template,
+    local_volumes,
+    reveals_slot,
+    strip_digits,
+    volume_names,
+)
 
 
 class VolumeTable:

@@ -8,15 +8,15 @@ from ipaddress import IPv4Network, ip_address
 
 from attrs import evolve
 
+from swarm.model.access.field_rules import Surroundings
 from swarm.model.access.privileges import Requirement, subtract_granted
 from swarm.model.access.table import SIDECAR_OPTION, SPECS
-from swarm.model.access.verdicts import Surroundings
 from swarm.model.addresses.subnets import POOLS, ROOMY_PREFIX
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
-from swarm.model.people import Access, Person, owns
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.store.view import StoreView
+from swarm.model.users import Access, Person, owns
 from swarm.plan.images.access import find_image_refusal
 
 

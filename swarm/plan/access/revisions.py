@@ -12,10 +12,10 @@ from attrs import evolve
 
 from swarm.model.access.privileges import ROOT_EQUIVALENT, Privilege, Requirement
 from swarm.model.access.table import MOUNT_OPTION, find_privileges
-from swarm.model.people import Access, Person, find_owning_stack
+from swarm.model.canonical_form import canonical
 from swarm.model.specs import Confinement, ContainerSpec, Measure, ServiceSpec
-from swarm.model.spelling import canonical
 from swarm.model.store.view import StoreView
+from swarm.model.users import Access, Person, find_owning_stack
 from swarm.plan.access.requirements import (
     drop_permitted,
     find_new_requirements,

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.model.ids import ServiceId, Slot
-from swarm.model.mounts import local_volumes, volume_names
-from swarm.model.people import Person, owns
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.groups import find_colocated_names
+from swarm.model.users import Person, owns
+from swarm.model.volumes.mounts import local_volumes, volume_names
+from swarm.plan.volumes.colocation import find_colocated_names
 
 
 def find_linked_foreign_volume(view: StoreView, person: Person, names: Iterable[str]) -> str:

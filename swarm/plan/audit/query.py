@@ -10,7 +10,7 @@ from attrs import frozen
 
 from swarm.model.audit import AuditPage, AuditRecord, AuditResult
 from swarm.model.ids import Instant
-from swarm.model.people import MARK
+from swarm.model.users import MARK
 from swarm.plan.slices import Slices
 
 

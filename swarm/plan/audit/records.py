@@ -11,14 +11,14 @@ from attrs import evolve
 
 from swarm.model.audit import ANONYMOUS, LOGIN, AuditRecord, AuditResult, Retention, sanitize_record
 from swarm.model.changes import AppendAudit, Change, Create, Delete, Group, Kind, Update
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Volume
-from swarm.model.people import MARK, Access
 from swarm.model.states import UpdateState
 from swarm.model.store.audit_table import USER_PARTS
 from swarm.model.store.node_names import author_name, node_name, task_name
 from swarm.model.store.view import StoreView
+from swarm.model.users import MARK, Access
+from swarm.model.volumes.csi import DriverVolume
 
 PREFIX_LENGTH_MIN: Final = 2
 """The shortest ID prefix that is resolved. A shorter one would match a large part of a table."""

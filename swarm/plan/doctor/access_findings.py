@@ -11,14 +11,14 @@ from collections.abc import Iterator
 from swarm.model.access.privileges import Requirement
 from swarm.model.ids import is_id
 from swarm.model.objects import Revision, Service
-from swarm.model.people import MARK, Access, Person, owns
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
+from swarm.model.users import MARK, Access, Person, owns
 from swarm.plan.access.requirements import find_requirements
 from swarm.plan.access.revisions import find_refusals
 from swarm.plan.doctor.facts import Check, Finding
-from swarm.plan.doctor.words import typed
-from swarm.plan.wording import listed
+from swarm.plan.doctor.phrases import typed
+from swarm.plan.formatting import listed
 
 
 def find_excess_privileges(view: StoreView, service: Service) -> Iterator[Finding]:

@@ -13,9 +13,9 @@ from swarm.model.objects import Cluster
 from swarm.model.states import NodeState, Role
 from swarm.plan.doctor.facts import Answer, Check, Finding
 from swarm.plan.doctor.node_findings import Examined
-from swarm.plan.doctor.words import DISK_LOAD, UNLOCK, typed
-from swarm.plan.nodes.root import has_moved
-from swarm.plan.wording import listed
+from swarm.plan.doctor.phrases import DISK_LOAD, UNLOCK, typed
+from swarm.plan.formatting import listed
+from swarm.plan.nodes.root_rotation import has_moved
 
 BEHIND_MAX = 1000
 """Log entries. A manager that works lags by a few."""

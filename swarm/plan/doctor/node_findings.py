@@ -9,13 +9,13 @@ from attrs import evolve, frozen
 
 from swarm.ca.certificates import BACKDATE_S, Validity
 from swarm.ca.renewal import renew_at
-from swarm.model.addresses.mesh import SLOW_TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.plan.doctor.facts import READY, Answer, Check, Finding, NoAnswer
-from swarm.plan.doctor.machine import machine_findings
-from swarm.plan.doctor.words import LOCKED, RESTART, START, UNLOCK, shortened, typed
+from swarm.plan.doctor.host_findings import machine_findings
+from swarm.plan.doctor.phrases import LOCKED, RESTART, START, UNLOCK, shortened, typed
 from swarm.plan.nodes.offers import CHOSEN, lacking
 from swarm.plan.nodes.runtimes import silence_note
 

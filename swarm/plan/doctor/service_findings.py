@@ -16,10 +16,10 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
 from swarm.plan.doctor.facts import Check, Door, Finding, NameOnNetwork, ServiceFacts
+from swarm.plan.doctor.firewall_remedies import let_in
 from swarm.plan.doctor.node_findings import Examined
-from swarm.plan.doctor.sources import let_in
-from swarm.plan.doctor.words import shortened, typed
-from swarm.plan.wording import listed
+from swarm.plan.doctor.phrases import shortened, typed
+from swarm.plan.formatting import listed
 
 DOORS_MAX = 100
 """Published ports that are tried through a node. With more, each examination takes others."""

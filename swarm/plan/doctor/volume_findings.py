@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from swarm.model.driver_volumes import DriverVolume, owner_of
 from swarm.model.ids import NO_NODE, Instant, NodeId
-from swarm.model.mounts import driver_volumes, volume_names
 from swarm.model.objects import Service, Task, Volume
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import DirectoryRole
+from swarm.model.volumes.csi import DriverVolume, owner_of
+from swarm.model.volumes.markers import DirectoryRole
+from swarm.model.volumes.mounts import driver_volumes, volume_names
 from swarm.plan.doctor.facts import Check, Finding
-from swarm.plan.doctor.words import shortened, typed
-from swarm.plan.drivers.place import volume_text
-from swarm.plan.schedule.by_volume import by_stay
+from swarm.plan.doctor.phrases import shortened, typed
+from swarm.plan.formatting import listed, size
+from swarm.plan.scheduler.by_volume import by_stay
+from swarm.plan.volumes.csi.node_affinity import volume_text
 from swarm.plan.volumes.directories import Relation, classify_directory, find_conflicts
 from swarm.plan.volumes.explain import loss_of, span
 from swarm.plan.volumes.failover import lost_home
@@ -24,7 +25,6 @@ from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obs
 from swarm.plan.volumes.readiness import find_problem
 from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.plan.volumes.replication import trouble
-from swarm.plan.wording import listed, size
 
 WAIT_S = 30.0
 """How long a new task may wait for its volume, as while a disk is made or leaves another node. Until then it is a suggestion."""

@@ -18,7 +18,7 @@ from typing import TypeAlias
 
 from attrs import define, evolve, field
 
-from swarm.model.addresses.mesh import TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN, number_max, place_of
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.objects import Network, Node, Service, Task, TaskAddress, revision_key
@@ -27,8 +27,8 @@ from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import network_version
 from swarm.plan.networks.names import Endpoint, NetworkChange, NetworkPeer
-from swarm.plan.networks.roll import Roll
 from swarm.plan.networks.stacks import belongs_to_stacks, find_stack
+from swarm.plan.networks.versioned_table import Roll
 
 TASKS_A_TURN = 400
 """Services and tasks that a new leader reads in one turn: about 5 ms."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.model.labels import STACK_LABEL
-from swarm.model.people import is_in_stack
 from swarm.model.specs import ServiceSpec
+from swarm.model.users import is_in_stack
 
 
 def belongs_to_stacks(name: str, stacks: Iterable[str]) -> bool:

@@ -18,7 +18,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from attrs import field, frozen
 
-from swarm.model.addresses.mesh import TUNNEL_DEVICES, has_mesh_address
+from swarm.model.addresses.published_ports import TUNNEL_DEVICES, has_mesh_address
 from swarm.model.addresses.tunnels import addresses_of, device_of, port_of
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.specs import TunnelKey

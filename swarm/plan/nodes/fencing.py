@@ -10,7 +10,7 @@ from attrs import evolve
 from swarm.model.changes import Advance, Group, Update
 from swarm.model.ids import Instant
 from swarm.model.objects import Node, TaskStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView

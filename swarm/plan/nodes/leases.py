@@ -15,7 +15,7 @@ from swarm.model.objects import Node, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.patience import patience_s
+from swarm.plan.nodes.grace_period import patience_s
 
 LEASE_S = 15.0
 """Seconds that a task runs on without an answer of the managers."""

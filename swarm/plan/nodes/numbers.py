@@ -15,10 +15,10 @@ from swarm.model.changes import Group, Kind, Update
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, NodeId, NodeNumber
 from swarm.model.objects import Node, Service
-from swarm.model.published import mesh_ports
+from swarm.model.published_ports import mesh_ports
 from swarm.model.store.view import StoreView
-from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.quarantine import about
 
 
 class Numbers:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from swarm.model.addresses.mesh import MESH_PLUGIN
+from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.specs import NodeDescription
 

@@ -15,13 +15,13 @@ from swarm.model.changes import Advance, Group, Kind
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, NodeId
 from swarm.model.objects import Node, Task
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.states import NodeState, RestartCondition, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.aside import about
 from swarm.plan.base import Plan
-from swarm.plan.nodes.patience import patience_s
+from swarm.plan.nodes.grace_period import patience_s
+from swarm.plan.quarantine import about
 
 SILENT_S = 10.0
 """Seconds of silence before tasks are replaced, where `--replace-after` is not set.

@@ -9,11 +9,11 @@ from attrs import frozen
 
 from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Global, Replicated, ReplicatedJob
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.runs.verdict import verdict_of
+from swarm.plan.cron.run_status import verdict_of
 
 FAILING_S = 60.0
 """Seconds within which a second failure in one slot means that a service keeps failing."""

@@ -6,7 +6,7 @@ from collections import Counter
 
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView

@@ -18,16 +18,16 @@ from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, Serv
 from swarm.model.states import HALTED, UNDER_WAY, NodeState, UpdateState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.order.waits import Conditions
-from swarm.plan.progress.prospects import hopeless_text, never_ran
+from swarm.plan.formatting import plural
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.progress.serving import Count, count_slots
+from swarm.plan.progress.stall_detection import hopeless_text, never_ran
 from swarm.plan.progress.waits import note_waits, slot_name
 from swarm.plan.services.context import PlanDraft, ServiceContext
 from swarm.plan.services.restart import end_text
 from swarm.plan.services.revise import can_return
 from swarm.plan.slices import Slices
-from swarm.plan.wording import plural
+from swarm.plan.start_order.waits import Conditions
 
 SLICE = 500
 """Slots or tasks examined in one slice: 1 to 4 ms."""

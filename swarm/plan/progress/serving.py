@@ -11,7 +11,7 @@ from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob
 from swarm.model.states import TaskState
-from swarm.plan.progress.prospects import Prospects
+from swarm.plan.progress.stall_detection import Prospects
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.eligible import Standing, standing_of
 from swarm.plan.services.jobs import SlotProgress, progress_of, tasks_of_run

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.states import RestartCondition, TaskState, UpdateState
 from swarm.model.store.node_names import node_name

@@ -1,6 +1,6 @@
 """Authorizes the changes in a transaction, whichever request produced them. Pure.
 
-`permissions.py` checks a message before it reaches an actor. That is not enough for services: a rollback or new content
+`user_permissions.py` checks a message before it reaches an actor. That is not enough for services: a rollback or new content
 for a config creates revisions that no message contains, and a name may resolve to another service by the time the
 transaction is built. So every write passes here, with the view that it was decided on. Dry runs do, too.
 """
@@ -10,14 +10,14 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.changes import Change, Create, Delete, Group, Kind, Update
-from swarm.model.copies import CopyRule
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import ClusterFile, Revision, Service, Volume, name_key
-from swarm.model.people import MARK, Access, Person, owns
 from swarm.model.specs import ServiceSpec, TaskSpec
 from swarm.model.store.view import StoreView
+from swarm.model.users import MARK, Access, Person, owns
 from swarm.model.versions import ACCESS_CONTROL
+from swarm.model.volumes.replicas import CopyRule
 from swarm.plan.access.requirements import describe_image_refusal
 from swarm.plan.access.revisions import choose_confinement, find_refusals, find_root_access
 from swarm.plan.access.volumes import find_linked_foreign_volume, find_newly_replicated_volume

@@ -8,21 +8,21 @@ from collections.abc import Iterator
 from attrs import evolve
 
 from swarm.model.changes import Change, Create, Delete, Group, Kind, Update
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Ids, Instant
-from swarm.model.mounts import driver_volumes, group_of
 from swarm.model.objects import Home, Volume
-from swarm.model.quote import quoted
 from swarm.model.rules.containers import volume_name_problem
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
 from swarm.model.specs import DriverVolumeSpec, Replicated, ServiceSpec
 from swarm.model.states import Availability, FileKind, Sharing, VolumeScope, VolumeStep
 from swarm.model.store.view import StoreView
-from swarm.plan.drivers.groups import has_slot
-from swarm.plan.drivers.place import volume_text
+from swarm.model.text.quote import quoted
+from swarm.model.volumes.csi import DriverVolume
+from swarm.model.volumes.mounts import driver_volumes, group_of
 from swarm.plan.requests.in_use import possible_users
 from swarm.plan.requests.views import VolumeView
+from swarm.plan.volumes.csi.group_assignment import has_slot
+from swarm.plan.volumes.csi.node_affinity import volume_text
 
 _DRIVER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
 _SECRET_WORDS = ("password", "secret", "token")

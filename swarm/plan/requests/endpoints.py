@@ -12,7 +12,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.states import EndpointMode
 from swarm.model.store.view import StoreView
 from swarm.model.versions import ENDPOINT_MODE
-from swarm.plan.networks.virtual import with_numbers, without_number
+from swarm.plan.networks.virtual_ips import with_numbers, without_number
 from swarm.plan.requests.transactions import older_managers
 
 

@@ -9,10 +9,10 @@ from swarm.model.changes import Kind
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, Node, Service, Task
-from swarm.model.quote import quoted
 from swarm.model.store.node_names import is_called
 from swarm.model.store.view import StoreView
-from swarm.plan.programs import PREFIX_MIN
+from swarm.model.text.quote import quoted
+from swarm.plan.exec import PREFIX_MIN
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.host_port import split_address
-from swarm.model.addresses.mesh import TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import (
     CHOSEN_PREFIX,
     MTU_MAX,
@@ -36,16 +36,16 @@ from swarm.model.changes import Delete, Group, Kind
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ClusterId, Instant
 from swarm.model.objects import Network, Service, Task, TaskAddress, network_key
-from swarm.model.quote import quoted
 from swarm.model.rules.metadata import find_metadata_problem, measure_metadata
 from swarm.model.rules.validate import name_problem
 from swarm.model.specs import ClusterSettings, NetworkUse, ServiceSpec
 from swarm.model.states import NetworkMode
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quote import quoted
 from swarm.model.versions import ATTACHABLE_NETWORKS, SMALL_NETWORKS
 from swarm.plan.networks.directory import is_attached, is_found
-from swarm.plan.networks.virtual import virtual_address_on
+from swarm.plan.networks.virtual_ips import virtual_address_on
 from swarm.plan.requests.in_use import needed, possible_users, present_users, refuse_if
 from swarm.plan.requests.parameters import CreateNetwork, ListGuard
 from swarm.plan.requests.transactions import older_managers

@@ -14,13 +14,13 @@ from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.departure import departure
+from swarm.plan.formatting import listed
 from swarm.plan.nodes.fencing import fence
 from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, find_unleased_tasks, may_run_on
+from swarm.plan.nodes.removal import departure
 from swarm.plan.requests.lookup import find_node, the_cluster
 from swarm.plan.requests.transactions import out_of_date
 from swarm.plan.volumes.failover import given_up, only_on
-from swarm.plan.wording import listed
 
 
 def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -> Group:

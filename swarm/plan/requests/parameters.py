@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 
-from swarm.model.copies import OnLoss
 from swarm.model.specs import Labels
 from swarm.model.states import FileKind
+from swarm.model.volumes.replicas import OnLoss
 
 T = TypeVar("T")
 
@@ -25,7 +25,7 @@ class Entropy(Protocol):
 class ListGuard(Protocol):
     """Builds one item of a list with `show`, or with `instead` if that raises, so that one bug does not fail the whole list.
 
-    The implementation, `shown` in `actors/unshown.py`, logs the bug and so cannot be in `plan`.
+    The implementation, `shown` in `actors/render_fallback.py`, logs the bug and so cannot be in `plan`.
     """
 
     def __call__(self, id: str, show: Callable[[], T], instead: Callable[[str], T]) -> T: ...

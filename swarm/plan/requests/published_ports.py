@@ -11,14 +11,14 @@ from collections.abc import Iterator
 from attrs import evolve
 
 from swarm.model.addresses.host_port import split_address
-from swarm.model.addresses.mesh import MESH_PLUGIN, PUBLISHED_FIRST, PUBLISHED_LAST, TUNNEL_PORTS
+from swarm.model.addresses.published_ports import MESH_PLUGIN, PUBLISHED_FIRST, PUBLISHED_LAST, TUNNEL_PORTS
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.addresses.tunnels import ECHO_PORT
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
-from swarm.model.published import mesh_ports, node_ports, with_known
-from swarm.model.resources import HostPort
+from swarm.model.placement.resources import HostPort
+from swarm.model.published_ports import mesh_ports, node_ports, with_known
 from swarm.model.specs import Port, ServiceSpec
 from swarm.model.states import Availability, NodeState, Protocol, PublishMode, Role
 from swarm.model.store.view import StoreView

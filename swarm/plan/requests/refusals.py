@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from swarm.model.access.privileges import Requirement
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.people import Person, owns
-from swarm.model.quote import quoted
+from swarm.model.text.quote import quoted
+from swarm.model.users import Person, owns
 
 REFUSALS_SHOWN = 5
 LOGGED_OUT = (

@@ -19,11 +19,11 @@ from swarm.model.states import NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import ROOT_ROTATION
-from swarm.plan.logins import require_invitation
-from swarm.plan.nodes.root import given_up_at, has_moved
+from swarm.plan.nodes.root_rotation import given_up_at, has_moved
 from swarm.plan.requests.lookup import the_cluster
 from swarm.plan.requests.parameters import Entropy, RotateRoot
 from swarm.plan.requests.views import RootView, RotationView, WaitingFor
+from swarm.plan.user_logins import require_invitation
 
 GRACE_S_MIN = 60.0
 """Seconds: a node whose daemon restarts must not lose its place in the cluster."""

@@ -16,13 +16,13 @@ from swarm.model.codec.changes import ENTRY_BYTES_MAX, encode_groups
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import ClusterFile, Service, name_key
-from swarm.model.quote import quoted
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
 from swarm.model.rules.secret_rules import TEMPLATES, file_problems
 from swarm.model.rules.spec_changes import changed_uses
 from swarm.model.specs import NEWEST, FileUse, ServiceSpec
 from swarm.model.states import HALTED, UNDER_WAY, FileKind, UpdateState
 from swarm.model.store.view import StoreView
+from swarm.model.text.quote import quoted
 from swarm.plan.requests.in_use import needed, possible_users, present_users, refuse_if
 from swarm.plan.requests.parameters import CreateFile, ListGuard, UpdateFile
 from swarm.plan.requests.views import ConfigContent, FileUser, FileView, FileWritten

@@ -11,40 +11,40 @@ from typing import TypeAlias
 
 from attrs import evolve
 
-from swarm.model.addresses.mesh import MESH_PLUGIN
+from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
+from swarm.model.canonical_form import spread_label
 from swarm.model.changes import Create, Delete, Group, Kind
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Ids, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.process_limits import LIMIT_PLUGIN, PROCESS, list_cgroup_controllers
-from swarm.model.published import mesh_ports, node_ports
-from swarm.model.quote import quoted
+from swarm.model.published_ports import mesh_ports, node_ports
 from swarm.model.rules.limits import length_problems
 from swarm.model.rules.spec_changes import changed_fields
 from swarm.model.rules.validate import problems
 from swarm.model.specs import Global, Replicated, ServiceSpec, StartCondition
-from swarm.model.spelling import spread_label
 from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
-from swarm.plan.networks.virtual import with_numbers
+from swarm.model.text.quote import quoted
+from swarm.plan.cron.planner import run_by_hand
+from swarm.plan.networks.virtual_ips import with_numbers
 from swarm.plan.nodes.offers import why_without
-from swarm.plan.order.circle import circle_with
 from swarm.plan.requests.endpoints import check_room
 from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.networks import unpublished_ports, with_networks
 from swarm.plan.requests.published_ports import with_ports
 from swarm.plan.requests.secrets import with_versions
 from swarm.plan.requests.transactions import out_of_date
-from swarm.plan.runs.planner import run_by_hand
-from swarm.plan.schedule.filters import fixed_failure
-from swarm.plan.schedule.need import need_of
-from swarm.plan.services.automatic_failover import (
+from swarm.plan.scheduler.filters import fixed_failure
+from swarm.plan.scheduler.requirements import need_of
+from swarm.plan.services.revise import as_scaled_since, is_job, next_revision, revise
+from swarm.plan.services.volume_failover import (
     describe_conflict,
     find_newly_unprotected_volume,
     find_unprotected_volumes,
 )
-from swarm.plan.services.revise import as_scaled_since, is_job, next_revision, revise
+from swarm.plan.start_order.cycles import circle_with
 from swarm.plan.volumes.scaling import scale_up_warnings
 
 TemplateCheck: TypeAlias = Callable[[ServiceSpec, ServiceSpec | None], None]

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import Network, Service, Volume
 from swarm.model.specs import Labels
 from swarm.model.states import FileKind, NodeState
+from swarm.model.volumes.csi import DriverVolume
 
 
 @frozen

@@ -13,18 +13,20 @@ from swarm.model.changes import Advance, Change, Group, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Ids, Instant, NodeId
 from swarm.model.objects import Home, Node, Volume
-from swarm.model.quote import quoted
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.rules.containers import volume_name_problem
 from swarm.model.states import TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quote import quoted
 from swarm.model.versions import VOLUME_GENERATIONS
-from swarm.model.volume_markers import Directory, DirectoryRole, Promotion, PromotionSource
-from swarm.model.volumes import Deletion
+from swarm.model.volumes.local import Deletion
+from swarm.model.volumes.markers import Directory, DirectoryRole, Promotion, PromotionSource
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.parameters import PromoteDirectory, PruneDirectories
 from swarm.plan.requests.views import DirectoryView
+from swarm.plan.volumes.colocation import group_of
+from swarm.plan.volumes.consumers import active_tasks, unfinished_tasks
 from swarm.plan.volumes.directories import (
     Relation,
     classify_directory,
@@ -37,12 +39,10 @@ from swarm.plan.volumes.directories import (
     node_of,
     store_volume,
 )
-from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.migration import cancel_move, find_moving_together, is_lost
 from swarm.plan.volumes.promotion import derive_from_choice, replace_homes
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep
 from swarm.plan.volumes.readiness import advise_promotion, find_problem
-from swarm.plan.volumes.users import active_tasks, unfinished_tasks
 
 
 def describe_directories(view: StoreView, volume: Volume) -> tuple[DirectoryView, ...]:

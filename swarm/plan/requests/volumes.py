@@ -8,26 +8,26 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from swarm.model.changes import Change, Group, Update
-from swarm.model.copies import COPIES_MAX, EVERY_S_MIN, CopyRule, OnLoss
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Ids, Instant
-from swarm.model.mounts import local_volumes, owned_volumes, volume_names
 from swarm.model.objects import Home, Revision, Volume
-from swarm.model.quote import quoted
 from swarm.model.rules.containers import volume_name_problem
 from swarm.model.specs import ReplicatedJob
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quote import quoted
+from swarm.model.volumes.mounts import local_volumes, owned_volumes, volume_names
+from swarm.model.volumes.replicas import COPIES_MAX, EVERY_S_MIN, CopyRule, OnLoss
 from swarm.plan.requests.csi_volumes import driver_volume_view, removal
 from swarm.plan.requests.in_use import possible_users
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.parameters import SetCopies
 from swarm.plan.requests.views import VolumeView
+from swarm.plan.volumes.colocation import group_of, services_using
 from swarm.plan.volumes.directories import node_of, store_volume
 from swarm.plan.volumes.explain import find_departure_problem
 from swarm.plan.volumes.failover import fail_over_to
-from swarm.plan.volumes.groups import group_of, services_using
 from swarm.plan.volumes.migration import cancel_move, check_source, find_colocated, start_move
 from swarm.plan.volumes.readiness import Problem, find_problem
 from swarm.plan.volumes.replication import rule_of, trouble

@@ -12,19 +12,19 @@ from typing import TypeAlias
 
 from attrs import define, evolve, field
 
+from swarm.model.canonical_form import asked_of_tasks, asks_the_same
 from swarm.model.changes import Change, Group
-from swarm.model.constraints import ConstraintError, matcher
 from swarm.model.ids import Ids, Instant, NodeId, RevisionNumber
 from swarm.model.objects import NEVER, Node, NodeStatus, Service, Task
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement.constraints import ConstraintError, matcher
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import ContainerSpec, GlobalJob, Placement, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
-from swarm.model.spelling import asked_of_tasks, asks_the_same
 from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.nodes.grace_period import patience_s
 from swarm.plan.nodes.liveness import GRACE_PERIODS
-from swarm.plan.nodes.patience import patience_s
-from swarm.plan.schedule.need import Need, need_of
+from swarm.plan.scheduler.requirements import Need, need_of
 from swarm.plan.services.keys import SlotId, slot_key
 from swarm.plan.volumes.placement import is_held_by_failed_move
 

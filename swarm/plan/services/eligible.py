@@ -5,9 +5,9 @@ from __future__ import annotations
 from enum import Enum
 
 from swarm.model.objects import Node
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import Availability, NodeState, TaskState
-from swarm.plan.schedule.filters import Filter, fixed_failure, is_offer_changed
+from swarm.plan.scheduler.filters import Filter, fixed_failure, is_offer_changed
 from swarm.plan.services.context import ServiceContext, because, satisfies
 from swarm.plan.services.slots import Slot, stop
 

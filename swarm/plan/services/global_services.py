@@ -13,7 +13,7 @@ from __future__ import annotations
 from itertools import islice
 
 from swarm.model.objects import Node, Service, Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Global
 from swarm.plan.services.context import ServiceContext, because
 from swarm.plan.services.eligible import Standing, concerns, evict, standing_of

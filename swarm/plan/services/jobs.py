@@ -27,7 +27,7 @@ from attrs import evolve
 
 from swarm.model.changes import Advance
 from swarm.model.objects import Node, Service, Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext, because

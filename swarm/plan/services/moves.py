@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.objects import NEVER, Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import Origin, RestartCondition, TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext, because, short
 from swarm.plan.services.restart import end_text

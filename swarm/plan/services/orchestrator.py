@@ -25,11 +25,11 @@ from swarm.model.changes import Advance
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, NodeId, ServiceId
 from swarm.model.objects import Cluster, Node, Service, Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.quarantine import about
 from swarm.plan.services.context import PlanDraft, ServiceContext, because
 from swarm.plan.services.keys import (
     ALL,

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from swarm.model.changes import Advance
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import Origin, RestartCondition, TaskState, UpdateOrder
 from swarm.plan.services.context import NodeCondition, ServiceContext, because, short
 from swarm.plan.services.moves import must_move, replace_moving

@@ -18,7 +18,7 @@ from swarm.model.changes import Change
 from swarm.model.ids import Instant
 from swarm.model.ids import Slot as Number
 from swarm.model.objects import NEVER, Service, Task
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Replicated
 from swarm.model.states import TaskState
 from swarm.plan.services.context import ServiceContext, because

@@ -15,17 +15,17 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from swarm.model.canonical_form import asks_the_same
 from swarm.model.changes import Create, Group, Update
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Revision, Service, UpdateStatus
 from swarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
-from swarm.model.spelling import asks_the_same
 from swarm.model.states import HALTED, UNDER_WAY, UpdateState
 from swarm.model.store.references import missing
 from swarm.model.store.view import StoreView
-from swarm.plan.networks.virtual import with_numbers
-from swarm.plan.services.automatic_failover import find_newly_unprotected_volume
+from swarm.plan.networks.virtual_ips import with_numbers
 from swarm.plan.services.context import without_credentials
+from swarm.plan.services.volume_failover import find_newly_unprotected_volume
 
 
 def revise(

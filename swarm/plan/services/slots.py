@@ -18,7 +18,7 @@ from attrs import frozen
 from swarm.model.changes import Advance
 from swarm.model.ids import NO_NODE, NodeId, ServiceId
 from swarm.model.objects import Task
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.states import TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.keys import ON_NODE, SlotId, slot_key, tasks_of

@@ -10,7 +10,7 @@ from swarm.model.changes import Advance, Change, Create
 from swarm.model.ids import Instant, TaskId
 from swarm.model.ids import Slot as Number
 from swarm.model.objects import NEVER, Task
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.states import Origin, TaskState
 from swarm.plan.nodes.leases import strictest_spec
 from swarm.plan.services.context import ServiceContext, because

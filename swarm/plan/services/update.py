@@ -19,12 +19,11 @@ from attrs import define, evolve, field
 from swarm.model.changes import Change, Group, Update
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Revision, Task, UpdateStatus
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import UpdateConfig
 from swarm.model.states import HALTED, UNDER_WAY, FailureAction, Origin, TaskState, UpdateOrder, UpdateState
 from swarm.model.store.references import missing
 from swarm.plan.access.requirements import find_revoked_option
-from swarm.plan.services.automatic_failover import describe_conflict, find_newly_unprotected_volume
 from swarm.plan.services.context import ServiceContext, because, short
 from swarm.plan.services.keys import SlotId
 from swarm.plan.services.repair import FAILURES, best_of, is_tried, steady_task
@@ -32,6 +31,7 @@ from swarm.plan.services.restart import end_text, ended_at
 from swarm.plan.services.revise import as_scaled_since, next_revision
 from swarm.plan.services.slots import Slot, finished_task, stop
 from swarm.plan.services.successor import new_task
+from swarm.plan.services.volume_failover import describe_conflict, find_newly_unprotected_volume
 
 
 @define(eq=False)

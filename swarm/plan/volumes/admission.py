@@ -11,17 +11,17 @@ from attrs import evolve, frozen
 
 from swarm.model.changes import Change, Group
 from swarm.model.ids import Ids, Instant
-from swarm.model.mounts import owned_volumes, volume_names
 from swarm.model.objects import Home, Node, Task, Volume
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import Directory, DirectoryRole, Promotion, PromotionSource, start_generation
+from swarm.model.volumes.markers import Directory, DirectoryRole, Promotion, PromotionSource, start_generation
+from swarm.model.volumes.mounts import owned_volumes, volume_names
+from swarm.plan.formatting import listed
+from swarm.plan.volumes.consumers import unfinished_tasks
 from swarm.plan.volumes.directories import find_directory, has_reported, is_replaced, is_unmanaged, store_volume
 from swarm.plan.volumes.placement import describe_transition, find_usable_homes, may_grow
 from swarm.plan.volumes.readiness import check_verification, find_problem, find_unreported_nodes
 from swarm.plan.volumes.reconcile import create_unlisted, reconcile, replace_directories
-from swarm.plan.volumes.users import unfinished_tasks
-from swarm.plan.wording import listed
 
 
 @frozen

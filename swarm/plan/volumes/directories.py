@@ -6,14 +6,14 @@ from collections.abc import Iterable
 from enum import StrEnum
 
 from swarm.model.changes import Create, Delete, Group, Kind, Update
-from swarm.model.copies import LostData
 from swarm.model.ids import NodeId
 from swarm.model.objects import Home, Node, Volume
 from swarm.model.states import Role, VolumeReport
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_GENERATIONS
-from swarm.model.volume_markers import Directory, DirectoryRole, Generation
+from swarm.model.volumes.markers import Directory, DirectoryRole, Generation
+from swarm.model.volumes.replicas import LostData
 
 
 class Relation(StrEnum):

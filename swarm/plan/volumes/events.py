@@ -13,8 +13,8 @@ from attrs import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import PromotionSource
-from swarm.model.volumes import Home, Volume
+from swarm.model.volumes.local import Home, Volume
+from swarm.model.volumes.markers import PromotionSource
 from swarm.plan.volumes.directories import find_conflicts
 from swarm.plan.volumes.explain import span
 from swarm.plan.volumes.readiness import find_problem

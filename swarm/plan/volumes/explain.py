@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from swarm.model.copies import OnLoss
 from swarm.model.ids import Instant, ServiceId, Slot
-from swarm.model.mounts import volume_names
 from swarm.model.objects import Volume
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.mounts import volume_names
+from swarm.model.volumes.replicas import OnLoss
+from swarm.plan.formatting import listed
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.colocation import group_of
+from swarm.plan.volumes.consumers import unfinished_tasks
 from swarm.plan.volumes.directories import node_of
 from swarm.plan.volumes.failover import is_too_old, lost_home, newest
-from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.placement import find_blocking_problem, find_usable_homes
 from swarm.plan.volumes.readiness import Problem, advise_promotion
 from swarm.plan.volumes.replication import common_copies, rule_of
-from swarm.plan.volumes.users import unfinished_tasks
-from swarm.plan.wording import listed
 
 
 @frozen

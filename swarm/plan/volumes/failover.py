@@ -16,22 +16,22 @@ from datetime import UTC, datetime
 from attrs import evolve
 
 from swarm.model.changes import Group, Update
-from swarm.model.copies import Copy, LostData, OnLoss, Recovery
 from swarm.model.ids import Ids, Instant, NodeId
-from swarm.model.mounts import volume_names
 from swarm.model.objects import Home, Node, Task, Volume
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import Promotion, PromotionSource
+from swarm.model.volumes.markers import Promotion, PromotionSource
+from swarm.model.volumes.mounts import volume_names
+from swarm.model.volumes.replicas import Copy, LostData, OnLoss, Recovery
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.colocation import find_colocated_names, group_of
+from swarm.plan.volumes.consumers import unfinished_tasks, wanted_tasks
 from swarm.plan.volumes.directories import find_snapshot, node_of, writes_markers
-from swarm.plan.volumes.groups import find_colocated_names, group_of
 from swarm.plan.volumes.promotion import derive_from_choice, replace_homes
 from swarm.plan.volumes.readiness import find_problem
 from swarm.plan.volumes.replication import common_copies, rule_of
 from swarm.plan.volumes.targets import can_keep
-from swarm.plan.volumes.users import unfinished_tasks, wanted_tasks
 
 LOST_MAX = 5
 """So many earlier losses of a volume are remembered."""

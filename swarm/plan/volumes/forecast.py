@@ -9,7 +9,7 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Volume
 from swarm.model.states import MoveStep, NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import Directory, DirectoryRole, Marker
+from swarm.model.volumes.markers import Directory, DirectoryRole, Marker
 from swarm.plan.volumes.directories import has_reported
 from swarm.plan.volumes.failover import apply_failover_report
 from swarm.plan.volumes.migration import apply_pass_report

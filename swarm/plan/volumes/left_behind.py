@@ -13,11 +13,11 @@ from swarm.model.objects import Task, Volume
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import node_name, task_name
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.groups import services_using
+from swarm.plan.formatting import listed
+from swarm.plan.volumes.colocation import services_using
 from swarm.plan.volumes.local_state import LocalState, untracked_state
 from swarm.plan.volumes.migration import check_source
 from swarm.plan.volumes.placement import has_written
-from swarm.plan.wording import listed
 
 WARNINGS_MAX = 20
 """Most warnings about one node, so that they fit on a screen."""

@@ -21,11 +21,11 @@ from enum import StrEnum
 
 from attrs import frozen
 
-from swarm.model.mounts import is_data, volume_names
 from swarm.model.objects import Task
 from swarm.model.specs import ANYWHERE, EXTERNAL, ContainerSpec, GlobalJob, Mount, ReplicatedJob, ServiceSpec
 from swarm.model.states import MountType
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.mounts import is_data, volume_names
 
 _NOT_ON_A_LOCAL_DISK = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p", "tmpfs", "ramfs"})
 """File system types of the local driver whose content is remote, or does not outlive the container."""

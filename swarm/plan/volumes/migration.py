@@ -15,24 +15,24 @@ from collections.abc import Collection, Iterable, Sequence
 
 from attrs import evolve, frozen
 
+from swarm.backoff import growing_pause_s
 from swarm.model.changes import Advance, Group, Update
 from swarm.model.ids import NEVER, Ids, Instant, NodeId
-from swarm.model.mounts import volume_names
 from swarm.model.objects import Home, Move, Node, Task, Volume
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import ContainerSpec, ReplicatedJob
 from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import Promotion, PromotionSource, continue_generation, start_generation
-from swarm.model.volumes import MoveFailure
-from swarm.plan.aside import about
+from swarm.model.volumes.local import MoveFailure
+from swarm.model.volumes.markers import Promotion, PromotionSource, continue_generation, start_generation
+from swarm.model.volumes.mounts import volume_names
+from swarm.plan.quarantine import about
+from swarm.plan.volumes.colocation import group_of, services_using
+from swarm.plan.volumes.consumers import unfinished_tasks
 from swarm.plan.volumes.directories import find_directory, writes_markers
-from swarm.plan.volumes.groups import group_of, services_using
 from swarm.plan.volumes.readiness import find_problem, is_unused
 from swarm.plan.volumes.targets import MoveTargets, can_keep
-from swarm.plan.volumes.users import unfinished_tasks
-from swarm.runtime.backoff import growing_pause_s
 
 FINAL_PASS_S_MIN = 90.0
 FINAL_PASS_S_MAX = 900.0

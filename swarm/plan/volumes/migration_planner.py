@@ -12,8 +12,8 @@ from swarm.model.ids import Ids, Instant
 from swarm.model.objects import Node, Task, Volume
 from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.quarantine import about
 from swarm.plan.volumes.migration import find_drain_moves, find_moving_together, plan_step, start_move
 
 DRAINED = "*"

@@ -1,7 +1,7 @@
 """A node's decisions about the directories of its volumes, and the format of their markers. Pure.
 
 Every rule serves one invariant: data is deleted only if it provably exists elsewhere. When in doubt, it is set aside.
-`ports/storage/volume_procedures.py` applies the rules. The transfer process imports this module, so it must stay light.
+`ports/volumes/procedures.py` applies the rules. The transfer process imports this module, so it must stay light.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 from attrs import asdict, frozen
 
 from swarm.model.ids import Instant
-from swarm.model.volume_markers import Directory, DirectoryRole, Generation, Marker
+from swarm.model.volumes.markers import Directory, DirectoryRole, Generation, Marker
 
 MARKER_VERSION = 1
 _STORED_ROLES = (DirectoryRole.PRIMARY, DirectoryRole.REPLICA, DirectoryRole.INCOMING, DirectoryRole.SUPERSEDED)

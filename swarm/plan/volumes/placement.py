@@ -17,16 +17,15 @@ from attrs import evolve, frozen
 
 from swarm.model.changes import Advance
 from swarm.model.ids import Instant, NodeId, ServiceId, Slot
-from swarm.model.mounts import owned_volumes, volume_names
 from swarm.model.objects import NEVER, Home, Move, Service, Task, Volume
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.states import MoveStep, NodeState, TaskState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.directories import find_directory, is_unmanaged, node_of
-from swarm.plan.volumes.readiness import Problem, find_problem
-from swarm.plan.volumes.users import (
+from swarm.model.volumes.mounts import owned_volumes, volume_names
+from swarm.plan.formatting import listed
+from swarm.plan.volumes.consumers import (
     active_tasks,
     count_homes_wanted,
     is_active,
@@ -34,7 +33,8 @@ from swarm.plan.volumes.users import (
     unfinished_tasks,
     wanted_tasks,
 )
-from swarm.plan.wording import listed
+from swarm.plan.volumes.directories import find_directory, is_unmanaged, node_of
+from swarm.plan.volumes.readiness import Problem, find_problem
 
 Places: TypeAlias = "dict[NodeId, str]"
 """Nodes with a volume's data, and their names at that time."""

@@ -14,13 +14,13 @@ from attrs import frozen
 from swarm.model.changes import Group, Kind
 from swarm.model.events import Event
 from swarm.model.ids import Ids, Instant, ServiceId, Slot, TaskId
-from swarm.model.mounts import local_volumes
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_HOMES
-from swarm.plan.aside import about
+from swarm.model.volumes.mounts import local_volumes
 from swarm.plan.base import Plan
+from swarm.plan.quarantine import about
 from swarm.plan.volumes.directories import managers_support, store_volume
 from swarm.plan.volumes.placement import LocalVolume, drop_extra_homes, record_writers, stop_misplaced_tasks, volumes_of
 from swarm.plan.volumes.reconcile import reconcile

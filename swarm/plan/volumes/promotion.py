@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from swarm.model.objects import Home, Volume
-from swarm.model.volume_markers import Directory, DirectoryRole, Generation, derive_generation
+from swarm.model.volumes.markers import Directory, DirectoryRole, Generation, derive_generation
 from swarm.plan.volumes.directories import newest_generations, reported_generations
 
 

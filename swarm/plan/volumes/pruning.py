@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.model.objects import Volume
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import Directory, DirectoryRole
+from swarm.model.volumes.markers import Directory, DirectoryRole
 from swarm.plan.volumes.directories import Relation, classify_directory, is_primary_of
 from swarm.plan.volumes.migration import is_lost
 from swarm.plan.volumes.readiness import find_problem

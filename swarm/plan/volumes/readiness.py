@@ -14,7 +14,9 @@ from swarm.model.objects import Home, Node, Volume
 from swarm.model.states import NodeState, TaskState, VolumeReport
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import Directory, DirectoryRole, PromotionSource
+from swarm.model.volumes.markers import Directory, DirectoryRole, PromotionSource
+from swarm.plan.formatting import listed
+from swarm.plan.volumes.consumers import active_tasks
 from swarm.plan.volumes.directories import (
     find_conflicts,
     find_directory,
@@ -22,8 +24,6 @@ from swarm.plan.volumes.directories import (
     is_primary_of,
     writes_markers,
 )
-from swarm.plan.volumes.users import active_tasks
-from swarm.plan.wording import listed
 
 
 @frozen

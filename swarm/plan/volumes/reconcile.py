@@ -12,14 +12,14 @@ from collections.abc import Collection, Iterable, Sequence
 from attrs import evolve
 
 from swarm.model.changes import Change, Group, Update
-from swarm.model.constraints import matcher
-from swarm.model.copies import Copy, LostData
 from swarm.model.ids import NO_NODE, Ids, Instant, NodeId
 from swarm.model.objects import Home, Node, Volume
+from swarm.model.placement.constraints import matcher
 from swarm.model.states import Availability, NodeState, VolumeReport
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import (
+from swarm.model.volumes.local import AwaitedNode, Verification
+from swarm.model.volumes.markers import (
     Directory,
     DirectoryRole,
     Generation,
@@ -28,8 +28,9 @@ from swarm.model.volume_markers import (
     continue_generation,
     start_generation,
 )
-from swarm.model.volumes import AwaitedNode, Verification
+from swarm.model.volumes.replicas import Copy, LostData
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.colocation import group_of, services_using
 from swarm.plan.volumes.directories import (
     Relation,
     classify_directory,
@@ -43,7 +44,6 @@ from swarm.plan.volumes.directories import (
     store_volume,
 )
 from swarm.plan.volumes.failover import LOST_MAX, name_lost_volume
-from swarm.plan.volumes.groups import group_of, services_using
 from swarm.plan.volumes.readiness import (
     check_verification,
     find_problem,

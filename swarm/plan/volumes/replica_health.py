@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from swarm.model.copies import Copy, CopyRule
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.volumes import Volume
-from swarm.plan.volumes.groups import group_of
+from swarm.model.volumes.local import Volume
+from swarm.model.volumes.replicas import Copy, CopyRule
+from swarm.plan.volumes.colocation import group_of
 from swarm.plan.volumes.readiness import is_unused
 from swarm.plan.volumes.replication import rule_of
 

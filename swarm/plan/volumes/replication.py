@@ -15,12 +15,12 @@ from collections.abc import Iterable, Sequence
 from attrs import evolve, frozen
 
 from swarm.model.changes import Group, Update
-from swarm.model.copies import Copy, CopyRound, CopyRule, OnLoss, RoundFailure
 from swarm.model.ids import NO_NODE, Instant, NodeId
 from swarm.model.objects import NEVER, Volume
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.volumes.groups import group_of
+from swarm.model.volumes.replicas import Copy, CopyRound, CopyRule, OnLoss, RoundFailure
+from swarm.plan.volumes.colocation import group_of
 from swarm.plan.volumes.readiness import find_problem, is_unused
 from swarm.plan.volumes.targets import can_keep, choose_replica_target
 

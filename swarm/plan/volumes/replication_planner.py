@@ -13,10 +13,10 @@ from swarm.model.ids import Ids, Instant
 from swarm.model.objects import Node, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.quarantine import about
+from swarm.plan.volumes.colocation import group_of
 from swarm.plan.volumes.failover import lost_home, next_recovery
-from swarm.plan.volumes.groups import group_of
 from swarm.plan.volumes.replication import Next, next_copy
 
 

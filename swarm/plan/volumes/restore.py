@@ -13,8 +13,8 @@ from swarm.model.changes import Change, Delete, Group, Kind, Update
 from swarm.model.objects import Home, Volume
 from swarm.model.states import Role, VolumeReport
 from swarm.model.store.view import StoreView
-from swarm.model.volume_markers import PromotionSource
-from swarm.model.volumes import AwaitedNode, Verification
+from swarm.model.volumes.local import AwaitedNode, Verification
+from swarm.model.volumes.markers import PromotionSource
 from swarm.plan.volumes.directories import writes_markers
 
 

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from swarm.model.ids import Slot
 from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.store.view import StoreView
+from swarm.plan.formatting import listed
 from swarm.plan.volumes.local_state import untracked_state
 from swarm.plan.volumes.placement import volumes_of
-from swarm.plan.wording import listed
 
 
 def scale_up_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:

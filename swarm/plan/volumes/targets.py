@@ -12,11 +12,11 @@ from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_HOMES
-from swarm.plan.schedule.filters import failures, obstacle
-from swarm.plan.schedule.need import demand_of
-from swarm.plan.schedule.room import Room
-from swarm.plan.volumes.groups import services_using
-from swarm.plan.volumes.users import wanted_tasks
+from swarm.plan.scheduler.capacity import Room
+from swarm.plan.scheduler.filters import failures, obstacle
+from swarm.plan.scheduler.requirements import demand_of
+from swarm.plan.volumes.colocation import services_using
+from swarm.plan.volumes.consumers import wanted_tasks
 
 
 def can_move(node: Node) -> bool:

@@ -6,7 +6,7 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.model.addresses.mesh import PUBLISHED_FIRST
+from swarm.model.addresses.published_ports import PUBLISHED_FIRST
 from swarm.ports.entropy import SystemEntropy
 
 PORTS = range(10_000, PUBLISHED_FIRST)

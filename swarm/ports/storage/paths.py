@@ -6,8 +6,8 @@ import os
 import shlex
 from pathlib import Path
 
-from swarm.ports.storage.home import ROOT_STATE, default_state_path
-from swarm.ports.storage.home import SOCKET_NAME as SOCKET_NAME
+from swarm.ports.storage.default_paths import ROOT_STATE, default_state_path
+from swarm.ports.storage.default_paths import SOCKET_NAME as SOCKET_NAME
 
 LOG_NAME, NODE_FILE = "swarm.log", "node.json"
 LEFT_RAFT_FILE, LEAVING_FILE = "left-raft", "leaving"

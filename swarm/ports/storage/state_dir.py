@@ -39,7 +39,7 @@ from swarm.ports.storage.files import Files, StateDirError, lock_directory, pars
 from swarm.ports.storage.foreign_files import refuse_foreign
 from swarm.ports.storage.node_file import NewerFormat, NodeFile, decode_node, encode_node
 from swarm.ports.storage.paths import LEAVING_FILE, LEFT_RAFT_FILE, NODE_FILE, SOCKET_NAME, state_dir_flag
-from swarm.ports.storage.unfinished import (
+from swarm.ports.storage.pending_state import (
     Founding,
     PendingJoin,
     decode_founding,

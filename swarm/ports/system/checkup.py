@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.plan.doctor.facts import MachineFacts
-from swarm.plan.doctor.machine import PACKAGES
+from swarm.plan.doctor.host_findings import PACKAGES
 from swarm.ports.network.engine_net import has_engine
 from swarm.ports.network.netlink import INET, has_table
 from swarm.ports.network.tools import path_of

@@ -10,7 +10,7 @@ import struct
 
 import trio
 
-from swarm.ports.system.newer_calls import checked, library
+from swarm.ports.system.syscalls import checked, library
 
 _MODIFIED = 0x2
 _NONBLOCKING_CLOSED_AT_EXEC = 0o2004000

@@ -19,8 +19,8 @@ from contextlib import suppress
 from attrs import define, frozen
 
 from swarm.ports.system import processes
-from swarm.ports.system.newer_calls import checked, library
 from swarm.ports.system.processes import Spawn
+from swarm.ports.system.syscalls import checked, library
 
 SHELL = "/bin/sh"
 NAME = "swarm-guard"
@@ -32,7 +32,7 @@ ABSOLUTE = 1
 """`TFD_TIMER_ABSTIME`."""
 CLOSE_ON_EXEC = os.O_CLOEXEC
 
-# A task's processes have its variable, its limit of file locks (executors/process/badge.py), or its control group.
+# A task's processes have its variable, its limit of file locks (executors/process/process_tag.py), or its control group.
 # Supervising shells are left out: they write down how the task ended. It goes on for a while, since a daemon that stood
 # still may just be starting the task.
 KILLER = """\

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.model.addresses.mesh import DEVICE, TUNNEL_DEVICES
+from swarm.model.addresses.published_ports import DEVICE, TUNNEL_DEVICES
 from swarm.plan.doctor.facts import KernelSetting, KernelTable, TableName
 
 SPARE_WATCHERS = 4

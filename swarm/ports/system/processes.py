@@ -19,7 +19,7 @@ from attrs import frozen
 
 from swarm.ports.storage.disk import boot_id as boot_id
 from swarm.ports.storage.disk import read_bytes
-from swarm.ports.system.newer_calls import FileAction, pidfd_open, pidfd_send_signal, spawn_session
+from swarm.ports.system.syscalls import FileAction, pidfd_open, pidfd_send_signal, spawn_session
 
 _PROC = "/proc"
 _STAT_START_FIELD = 19

@@ -11,9 +11,9 @@ from swarm.model.audit import AuditResult
 from swarm.model.changes import AppendAudit, Change, Create, Delete, Group, Kind, Update
 from swarm.model.ids import is_id
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision
-from swarm.model.people import MARK
 from swarm.model.store.view import StoreView
-from swarm.plan.images.logins import PREFIX as LOGIN_PREFIX
+from swarm.model.users import MARK
+from swarm.plan.images.registry_credentials import PREFIX as LOGIN_PREFIX
 
 
 def check_audit_records(view: StoreView, groups: Sequence[Group], requested: Container[str]) -> Iterator[str]:

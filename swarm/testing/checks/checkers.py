@@ -34,12 +34,12 @@ from swarm.raft.messages import RaftSnapshot
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
 from swarm.testing.checks.audit import check_audit_records
-from swarm.testing.checks.declared import Excuse
+from swarm.testing.checks.capacity import crowded, overfull
+from swarm.testing.checks.convergence import Excuse
 from swarm.testing.checks.files import FileRules
 from swarm.testing.checks.networks import wrong_places
 from swarm.testing.checks.raft import PROMISES as PROMISES  # released here
 from swarm.testing.checks.raft import RaftRules
-from swarm.testing.checks.room import crowded, overfull
 from swarm.testing.checks.senders import Senders
 from swarm.testing.checks.slots import SlotRules
 from swarm.testing.checks.updates import too_many_at_once

@@ -9,17 +9,17 @@ from math import inf
 
 import trio
 
-from swarm.model.copies import OnLoss
 from swarm.model.events import Event
 from swarm.model.ids import NodeId, TaskId
-from swarm.model.mounts import owned_volumes
 from swarm.model.objects import Service, Task, Volume
-from swarm.model.reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import MountType, NodeState, TaskState
+from swarm.model.volumes.mounts import owned_volumes
+from swarm.model.volumes.replicas import OnLoss
 from swarm.plan.services.moves import is_sent_away
-from swarm.plan.volumes.groups import group_of
-from swarm.plan.volumes.users import unfinished_tasks
+from swarm.plan.volumes.colocation import group_of
+from swarm.plan.volumes.consumers import unfinished_tasks
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.checks.volumes import DECISION_S, VolumeRules
 from swarm.wire.messages.drills import StandStill

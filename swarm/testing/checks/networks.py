@@ -18,7 +18,7 @@ from swarm.model.specs import NetworkUse, ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.store.store import Store
 from swarm.plan.networks.stacks import find_stack
-from swarm.plan.networks.virtual import virtual_address_on
+from swarm.plan.networks.virtual_ips import virtual_address_on
 from swarm.testing.doubles.bridges import Bridge, Bridges
 from swarm.testing.executor import SimulatedMachine, SimulatedTask
 

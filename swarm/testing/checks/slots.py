@@ -23,7 +23,7 @@ from swarm.model.store.store import Store
 from swarm.plan.nodes.liveness import GRACE_PERIODS
 from swarm.plan.services.moves import is_sent_away
 from swarm.plan.services.restart import old_task_timeout_s
-from swarm.testing.checks.room import crowded, meets, overfull
+from swarm.testing.checks.capacity import crowded, meets, overfull
 from swarm.testing.executor import SimulatedTask
 
 PLANNED_S = 1.0

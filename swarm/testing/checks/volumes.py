@@ -22,13 +22,13 @@ from math import inf
 import trio
 from attrs import define, field
 
-from swarm.model.copies import OnLoss
 from swarm.model.events import Event
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.specs import EXTERNAL, ContainerSpec, Mount, Replicated, ServiceSpec
 from swarm.model.states import MountType, NodeState, TaskState
 from swarm.model.store.store import Store
+from swarm.model.volumes.replicas import OnLoss
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.sim.volume_disk import NO_WRITES, Tree, VolumeDisk, Writes

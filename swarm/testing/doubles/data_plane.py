@@ -8,11 +8,11 @@ from collections.abc import Set as AbstractSet
 import trio
 from attrs import define, field
 
-from swarm.plan.mesh.content import Content, Element
-from swarm.plan.mesh.entries import PortKey
-from swarm.plan.mesh.forgotten import Target
+from swarm.plan.published_ports.elements import Content, Element
+from swarm.plan.published_ports.entries import PortKey
+from swarm.plan.published_ports.stale_flows import Target
 from swarm.ports.network.tools import LinkError
-from swarm.ports.packets.data_plane import MeshPlace
+from swarm.ports.published_ports.data_plane import MeshPlace
 
 
 @define

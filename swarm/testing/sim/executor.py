@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Collection, Mapping
 
-from swarm.executors.abilities import Balancing, Networking
 from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Workload
+from swarm.executors.capabilities import Balancing, Networking
+from swarm.executors.exec import RunsPrograms
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
-from swarm.executors.programs import RunsPrograms
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.specs import NodeDescription
 from swarm.testing.sim.images import SharingExecutor

@@ -15,8 +15,8 @@ import trio
 from attrs import define, field
 
 from swarm.ca.credentials import Credentials
-from swarm.executors.abilities import ClusterImages
 from swarm.executors.base import Executor, ExecutorError, Running, Workload
+from swarm.executors.capabilities import ClusterImages
 from swarm.model.image import with_tag
 from swarm.model.specs import ContainerSpec, NodeDescription
 from swarm.plan.images.needs import digest_in, needs_of

@@ -21,8 +21,8 @@ from swarm.plan.doctor.facts import MachineFacts
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.paths import NODE_FILE
 from swarm.ports.storage.task_store import StoredTask
-from swarm.ports.storage.volume_drivers import VolumeDrivers
-from swarm.ports.storage.volume_storage import VolumeAccess
+from swarm.ports.volumes.csi_plugins import VolumeDrivers
+from swarm.ports.volumes.storage import VolumeAccess
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 from swarm.testing.doubles.memory_log import MemoryLogStore
 from swarm.testing.doubles.task_store import MemoryTaskStore

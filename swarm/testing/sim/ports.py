@@ -13,8 +13,8 @@ import trio
 
 from swarm.actors.context import NodeNet
 from swarm.actors.networks.messages import NameServer
-from swarm.executors.abilities import Balancing, Networking, SharesImages
 from swarm.executors.base import Executor
+from swarm.executors.capabilities import Balancing, Networking, SharesImages
 from swarm.executors.registry import Executors
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.model.ids import NodeNumber
@@ -23,17 +23,17 @@ from swarm.plan.networks.names import NameTable
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy, SeededEntropy
 from swarm.ports.network.pings import NO_ANSWER
-from swarm.ports.packets.data_plane import DataPlane
-from swarm.ports.packets.wireguard import TunnelDevices
+from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.storage.task_files import TaskFiles
 from swarm.ports.storage.task_store import TaskStore
-from swarm.ports.storage.volume_drivers import VolumeDrivers
-from swarm.ports.storage.volume_storage import VolumeAccess
+from swarm.ports.system.freeze import BEGINS_S
 from swarm.ports.system.own_usage import Usage
-from swarm.ports.system.standstill import BEGINS_S
+from swarm.ports.volumes.csi_plugins import VolumeDrivers
+from swarm.ports.volumes.storage import VolumeAccess
+from swarm.ports.wireguard import TunnelDevices
 from swarm.testing.sim.deterministic import PROCESS, continue_process, stop_process
 from swarm.testing.sim.dialling import SimNet
 from swarm.testing.sim.disk import SimFiles, SimLog, SimTaskFiles, SimTaskRecord

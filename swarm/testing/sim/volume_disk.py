@@ -15,7 +15,7 @@ from typing import TypeAlias
 from attrs import define, field
 
 from swarm.model.ids import NEVER, Instant
-from swarm.ports.storage.volume_storage import (
+from swarm.ports.volumes.storage import (
     DATA,
     REPLACED,
     REPLICA_PREFIX,

@@ -26,12 +26,12 @@ from urllib.parse import urlencode
 import trio
 from attrs import frozen
 
+from swarm.backoff import Backoff
 from swarm.http.client import fetch, read
 from swarm.http.docker_client import parse_error_message
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, header, json_response
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.blobs import UNKNOWN, Blob, BlobBroken, Blobs, NoRoom
-from swarm.runtime.backoff import Backoff
+from swarm.ports.storage.image_blobs import UNKNOWN, Blob, BlobBroken, Blobs, NoRoom
 from swarm.transfer.peers import CONNECTION_ERRORS, DialPeer
 
 SMALL_BLOB_BYTES = 1024 * 1024

@@ -19,7 +19,7 @@ from swarm.http.docker_client import EngineError
 from swarm.model.image import with_tag
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.blobs import Blob, BlobBroken, Blobs, megabytes
+from swarm.ports.storage.image_blobs import Blob, BlobBroken, Blobs, megabytes
 from swarm.runtime.scope import to_the_end
 from swarm.transfer.engine import LocalEngine, LoopbackLogin
 from swarm.transfer.images.blob_exchange import BLOB_WAIT_S, BlobExchange, BlobSources, ImageRecompressed

@@ -22,7 +22,7 @@ from swarm.http.exchange import Limits
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage import disk
-from swarm.ports.storage.blobs import Blob, BlobBroken, Blobs, Upload
+from swarm.ports.storage.image_blobs import Blob, BlobBroken, Blobs, Upload
 from swarm.transfer.engine import LoopbackLogin
 
 REGISTRY_LIMITS = Limits(connections=100, idle_s=10.0)

@@ -14,8 +14,8 @@ import trio
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.ports import threads
-from swarm.ports.storage.volume_disk import DiskVolumeStorage, ListedVolume
-from swarm.ports.storage.volume_storage import VolumeError, VolumeStorage
+from swarm.ports.volumes.disk import DiskVolumeStorage, ListedVolume
+from swarm.ports.volumes.storage import VolumeError, VolumeStorage
 from swarm.transfer.engine import LocalEngine, is_plain_volume
 
 T = TypeVar("T")

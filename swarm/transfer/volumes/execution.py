@@ -10,9 +10,9 @@ from typing import TypeVar
 import trio
 
 from swarm.http.docker_client import EngineError
-from swarm.ports.storage.kept_copies import PauseTooLong
-from swarm.ports.storage.tree_copy import CopyBroken
-from swarm.ports.storage.volume_storage import ReplicaGone, VolumeInUse
+from swarm.ports.volumes.replica_records import PauseTooLong
+from swarm.ports.volumes.storage import ReplicaGone, VolumeInUse
+from swarm.ports.volumes.tree_copy import CopyBroken
 from swarm.transfer import messages as api
 from swarm.transfer.messages import Failure, FailureKind
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.ports.storage import volume_procedures as procedures
+from swarm.ports.volumes import procedures
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import ActivateReplicas, Done, QuarantineVolume, VolumeQuarantined
 from swarm.transfer.volumes.access import EngineVolumes

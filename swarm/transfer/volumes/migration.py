@@ -9,7 +9,7 @@
 The `Generation` header carries the generation token that the source has verified. Earlier releases do not send it. The `Place`
 header identifies the source directory, so that two nodes that share an engine can skip the transfer.
 
-The target's volume changes only once the final pass is complete: see `ports/storage/arrivals.py`.
+The target's volume changes only once the final pass is complete: see `ports/volumes/arrivals.py`.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from swarm.http.values import Answer, HttpRequest, Refusal, Response, header
 from swarm.plan.volumes.node_rules import format_day
 from swarm.ports import threads
 from swarm.ports.clock import SystemClock
-from swarm.ports.storage import arrivals, disk
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Sender
-from swarm.ports.storage.tree_receiver import Receiver
-from swarm.ports.storage.tree_room import Room, room_of
-from swarm.ports.storage.volume_storage import VolumeInUse
+from swarm.ports.storage import disk
+from swarm.ports.volumes import arrivals, procedures
+from swarm.ports.volumes.free_space import Room, room_of
+from swarm.ports.volumes.storage import VolumeInUse
+from swarm.ports.volumes.tree_copy import CopyBroken, NoRoom, Sender
+from swarm.ports.volumes.tree_receiver import Receiver
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import CleanUpMove, Done, ReceiveVolume, SendVolume
 from swarm.transfer.peers import DialPeer

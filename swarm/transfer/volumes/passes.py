@@ -1,8 +1,8 @@
 """The steps that migration and replication share: locate a volume, request a pass, and write it to disk.
 
 A pass is one walk over a volume that sends whatever has changed since the previous pass, in the format of
-`ports/storage/tree_copy.py`. With `room=BYTES` in the request, the source refuses a pass that cannot fit: see
-`ports/storage/tree_room.py`. Earlier releases neither send nor read that parameter.
+`ports/volumes/tree_copy.py`. With `room=BYTES` in the request, the source refuses a pass that cannot fit: see
+`ports/volumes/free_space.py`. Earlier releases neither send nor read that parameter.
 
 Files are read and written directly at the path that the engine reports, so the daemon must run as root on the engine's host.
 """
@@ -21,13 +21,13 @@ import trio
 from swarm.http.client import fetch, read
 from swarm.http.docker_client import parse_error_message
 from swarm.http.values import HttpRequest, Response
-from swarm.model.volume_markers import Generation
+from swarm.model.volumes.markers import Generation
 from swarm.ports import threads
 from swarm.ports.storage import disk
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Sender
-from swarm.ports.storage.tree_receiver import Receiver
-from swarm.ports.storage.tree_room import Room, if_it_fits
+from swarm.ports.volumes import procedures
+from swarm.ports.volumes.free_space import Room, if_it_fits
+from swarm.ports.volumes.tree_copy import CopyBroken, NoRoom, Sender
+from swarm.ports.volumes.tree_receiver import Receiver
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.peers import CONNECTION_ERRORS, DialPeer
 from swarm.transfer.volumes.access import EngineVolumes
@@ -89,7 +89,7 @@ def enforce_space_limit(request: HttpRequest, sender: Sender, parts: Iterator[by
 
 def build_disk_full_error(name: str, receiver: Receiver, space: Room | None, refusal: NoRoom, advice: str) -> DiskFull:
     """Return the error for a pass that the source refused because it would not fit."""
-    from swarm.plan.wording import size  # it imports all specs, which this process does not need otherwise
+    from swarm.plan.formatting import size  # it imports all specs, which this process does not need otherwise
 
     space = space or Room()
     needed, free = size(refusal.size_bytes - space.held_bytes), size(space.free_bytes)

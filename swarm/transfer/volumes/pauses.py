@@ -17,7 +17,7 @@ import trio
 from attrs import define, frozen
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
-from swarm.ports.storage import kept_copies
+from swarm.ports.volumes import replica_records
 from swarm.runtime.scope import to_the_end
 
 log = logging.getLogger("swarm.volumes")
@@ -53,10 +53,10 @@ class PauseFile:
     path: Path
 
     def read(self) -> list[str]:
-        return kept_copies.paused(self.path)
+        return replica_records.paused(self.path)
 
     def write(self, containers: Sequence[str]) -> None:
-        kept_copies.note_paused(self.path, containers)
+        replica_records.note_paused(self.path, containers)
 
 
 @define

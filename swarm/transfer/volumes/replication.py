@@ -29,19 +29,19 @@ from attrs import asdict, define, evolve, field, frozen
 from swarm.http.client import read
 from swarm.http.docker_client import EngineError
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
-from swarm.model.volume_markers import Generation
+from swarm.model.volumes.markers import Generation
 from swarm.plan.volumes.node_rules import format_day
 from swarm.ports import threads
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
-from swarm.ports.storage import disk, kept_copies
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.kept_copies import Held, PauseTooLong, Round
-from swarm.ports.storage.tree_copy import CopyBroken, NoRoom, Sender
-from swarm.ports.storage.tree_manifest import punch_holes
-from swarm.ports.storage.tree_receiver import Receiver
-from swarm.ports.storage.tree_room import room_of
-from swarm.ports.storage.volume_storage import VolumeStorage
+from swarm.ports.storage import disk
+from swarm.ports.volumes import procedures, replica_records
+from swarm.ports.volumes.free_space import room_of
+from swarm.ports.volumes.replica_records import Held, PauseTooLong, Round
+from swarm.ports.volumes.storage import VolumeStorage
+from swarm.ports.volumes.tree_copy import CopyBroken, NoRoom, Sender
+from swarm.ports.volumes.tree_manifest import punch_holes
+from swarm.ports.volumes.tree_receiver import Receiver
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import Done, ReceiveSnapshot, ReplicaReceived, SendSnapshot
 from swarm.transfer.peers import DialPeer
@@ -151,7 +151,7 @@ class VolumeReplication:
                 raise
             self._send_errors.pop(min(names), None)
             for revoked in [other for other, outgoing in self._outgoing.items() if outgoing.senders.keys() & {*names}]:
-                kept_copies.forget(self._outgoing.pop(revoked).saved_changes.values())
+                replica_records.forget(self._outgoing.pop(revoked).saved_changes.values())
             senders = {}
             for name, directory in directories.items():
                 previous = self._senders.get((request.target, name))
@@ -191,7 +191,7 @@ class VolumeReplication:
             # Verify after the snapshot, because a volume without containers can be deleted while it is being read.
             origins = await self._verify_volumes(outgoing)
         except (CopyBroken, EngineError, OSError) as error:
-            kept_copies.forget(outgoing.saved_changes.values())
+            replica_records.forget(outgoing.saved_changes.values())
             outgoing.saved_changes = {}
             return Refusal(PAUSE_TOO_LONG_STATUS if isinstance(error, PauseTooLong) else 409, str(error))
         tokens = {name: one.token for name, one in outgoing.generations.items() if one is not None}
@@ -208,7 +208,7 @@ class VolumeReplication:
         for name, generation in outgoing.generations.items():
             directory = await self._find_source_directory(name)
             await self._volumes.run(partial(procedures.check_source, volume=name, generation=generation))
-            origins[name] = await threads.run_sync(kept_copies.origin, directory, new_origin)
+            origins[name] = await threads.run_sync(replica_records.origin, directory, new_origin)
         return origins
 
     async def _wait_for_probes(self, outgoing: _OutgoingSnapshot) -> None:
@@ -233,7 +233,7 @@ class VolumeReplication:
                 if containers and trio.current_time() - started_at >= LONG_PAUSE_S:
                     raise PauseTooLong(str(error)) from None
                 raise
-        kept_copies.forget(outgoing.saved_changes.values())
+        replica_records.forget(outgoing.saved_changes.values())
         outgoing.saved_changes = dict(zip(outgoing.senders, changes, strict=True))
         return round(paused_s, 3) if containers else 0.0
 
@@ -241,10 +241,12 @@ class VolumeReplication:
         self, outgoing: _OutgoingSnapshot, containers: list[str]
     ) -> tuple[list[Held], float]:
         async with self._pauses.pause(containers) as pause:
-            changes = await threads.run_sync(kept_copies.hold, outgoing.senders.values(), self._directory, PAUSE_S_MAX)
+            changes = await threads.run_sync(
+                replica_records.hold, outgoing.senders.values(), self._directory, PAUSE_S_MAX
+            )
         # The engine unpauses a container in order to stop it, and a new container was never paused. Either may have written.
         if not pause.was_uninterrupted or await self._list_containers(outgoing) != containers:
-            kept_copies.forget(changes)
+            replica_records.forget(changes)
             raise CopyBroken("a container started or stopped during the snapshot")
         return changes, pause.duration_s
 
@@ -292,7 +294,7 @@ class VolumeReplication:
                 await self._receive_pass(request, receiver, volume=name, held=1)
             for name, path in directories.items():
                 round = evolve(rounds[name], date=format_day(now), snapshot_at=now)
-                await self._volumes.run(partial(kept_copies.finish, path, token, host, status.origins[name], round))
+                await self._volumes.run(partial(replica_records.finish, path, token, host, status.origins[name], round))
         except (CopyBroken, OSError) as error:
             if snapshot.paused_s >= LONG_PAUSE_S:
                 raise PauseTooLong(str(error)) from None
@@ -304,7 +306,7 @@ class VolumeReplication:
         """Refuse to replace replicas without a generation by a recreated volume. The rotation protects all other replicas."""
         replicas = await self._volumes.run(partial(procedures.list_replicas, volume=name))
         is_unprotected = any(one.generation is None for one in replicas)
-        if is_unprotected and await threads.run_sync(kept_copies.is_of_another, directory, host, origin):
+        if is_unprotected and await threads.run_sync(replica_records.is_of_another, directory, host, origin):
             raise CopyBroken(
                 f"volume {name} was deleted and recreated on its node, so the last replica is kept; to replicate the new "
                 f"data, run `docker volume rm {name}` on the node with the replica; or, {FAILOVER_ADVICE}"
@@ -320,7 +322,7 @@ class VolumeReplication:
         """Return the receiver of an earlier attempt at this round, or start a new partial replica."""
         token, receiver = self._incoming.get(name, ("", None))
         if receiver is None or token != request.token or not disk.is_directory(str(receiver.root)):
-            partial_replica, has_base = await threads.run_sync(kept_copies.begin, directory, request.base)
+            partial_replica, has_base = await threads.run_sync(replica_records.begin, directory, request.base)
             # The old pass number is valid only if the new replica starts from the files that the old receiver wrote.
             number = receiver.number if receiver is not None and has_base and token == request.base else 0
             receiver = Receiver(partial_replica, number)

@@ -1,6 +1,6 @@
 """Avoids a full transfer when a source does not know which files the target has: `POST /copies/TOKEN?volume=NAME&manifest=1`.
 
-The request's body is the manifest of `ports/storage/tree_manifest.py`. Both bodies are streamed while files are read, so a large
+The request's body is the manifest of `ports/volumes/tree_manifest.py`. Both bodies are streamed while files are read, so a large
 volume trips no read timeout. This happens before the first pass of a round, while the containers run.
 
     200  spaces while the source reads, then the pass number that now identifies the target's files
@@ -19,10 +19,10 @@ import trio
 
 from swarm.http.values import Answer, HttpRequest, Refusal, Response
 from swarm.ports import threads
-from swarm.ports.storage import tree_files, tree_manifest
-from swarm.ports.storage.tree_copy import CopyBroken, Sender
-from swarm.ports.storage.tree_manifest import BadManifest, ManifestReader
-from swarm.ports.storage.tree_receiver import Receiver
+from swarm.ports.volumes import tree_files, tree_manifest
+from swarm.ports.volumes.tree_copy import CopyBroken, Sender
+from swarm.ports.volumes.tree_manifest import BadManifest, ManifestReader
+from swarm.ports.volumes.tree_receiver import Receiver
 from swarm.transfer.peers import DialPeer
 from swarm.transfer.volumes.passes import extend_deadline, iterate_in_thread, open_request, read_error_message
 

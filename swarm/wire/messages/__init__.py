@@ -3,6 +3,6 @@
 Each names its receiving actor and the roles that may send it.
 """
 
-from swarm.moved import keep
+from swarm.moved import install_module_aliases
 
-keep("swarm.wire.messages.files", "swarm.wire.messages.secrets")
+install_module_aliases()

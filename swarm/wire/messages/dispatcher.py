@@ -15,8 +15,8 @@ from swarm.model.objects import Node, Task, TaskStatus
 from swarm.model.specs import ClusterSettings, NodeDescription, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
-from swarm.plan.mesh.entries import MeshChange
 from swarm.plan.networks.names import NetworkChange
+from swarm.plan.published_ports.entries import MeshChange
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.messages.usage import ToMeasure
 from swarm.wire.registry import NODES, At, Lane, wire_message

@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import frozen
 
 from swarm.runtime.message import Subscribe
-from swarm.wire.messages.programs import ProgramOutput
+from swarm.wire.messages.exec import ProgramOutput
 from swarm.wire.registry import PEOPLE, At, Lane, wire_message
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import frozen
 
 from swarm.model.ids import Instant
-from swarm.plan.narration import ClusterEvent
+from swarm.plan.cluster_events import ClusterEvent
 from swarm.runtime.message import Subscribe
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 

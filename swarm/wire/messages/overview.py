@@ -7,7 +7,7 @@ from attrs import frozen
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER
 from swarm.model.usage import TaskUsage
-from swarm.plan.narration import ClusterEvent
+from swarm.plan.cluster_events import ClusterEvent
 from swarm.runtime.message import Subscribe
 from swarm.wire.messages.control import NodeView, ServiceView, TaskView
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message

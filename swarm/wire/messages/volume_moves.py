@@ -10,7 +10,7 @@ from attrs import field, frozen
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.specs import Labels
 from swarm.model.states import MoveStep
-from swarm.model.volume_markers import Directory, Generation, Promotion
+from swarm.model.volumes.markers import Directory, Generation, Promotion
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import MANAGERS, NODES, At, wire_message
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from swarm.model.copies import OnLoss
+from swarm.model.volumes.replicas import OnLoss
 from swarm.plan.requests.views import DirectoryView as DirectoryView
 from swarm.plan.requests.views import VolumeView as VolumeView
 from swarm.runtime.message import Request

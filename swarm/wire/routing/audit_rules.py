@@ -12,10 +12,10 @@ from typing import Any, Final, TypeAlias
 
 from attrs import evolve, frozen
 
-from swarm.executors.programs import Copy, Program
+from swarm.executors.exec import Copy, Program
 from swarm.model.audit import LOGIN, Retention
-from swarm.plan.programs import command_text
-from swarm.wire.messages.programs import FindFile
+from swarm.plan.exec import command_text
+from swarm.wire.messages.exec import FindFile
 
 WORDS_MAX: Final = 100
 """The maximum number of arguments of a command that are examined. A record keeps fewer."""

@@ -20,12 +20,12 @@ from typing import Final, TypeAlias, TypeVar
 import trio
 from attrs import evolve
 
+from swarm.backoff import growing_pause_s
 from swarm.ca.identity import PeerRole
 from swarm.model.audit import AuditedRequest, AuditRecord, AuditResult, Retention, format_record, sanitize_record
 from swarm.model.ids import Instant, NodeId
-from swarm.model.people import MARK
+from swarm.model.users import MARK
 from swarm.plan.audit.backlog import BATCH_MAX, Backlog, Key, TokenBuckets
-from swarm.runtime.backoff import growing_pause_s
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Ref
 from swarm.wire.local import LOCAL_SOCKET_OF

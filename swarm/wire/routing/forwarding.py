@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import trio
 from attrs import evolve
 
+from swarm.backoff import Backoff
 from swarm.ca.identity import PeerRole
-from swarm.runtime.backoff import Backoff
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, find_refusal
 from swarm.wire.calls import Incoming
 from swarm.wire.mux.frames import OFFER, STREAM, caller_of

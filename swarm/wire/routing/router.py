@@ -39,7 +39,7 @@ from swarm.wire.routing.audit_trail import AuditTrail
 from swarm.wire.routing.delivery import Arrival, LocalDelivery
 from swarm.wire.routing.forwarding import LeaderForwarding, about
 from swarm.wire.routing.link import Link
-from swarm.wire.routing.routed import RoutedRef
+from swarm.wire.routing.routed_ref import RoutedRef
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from swarm.ca.certificates import load_certificates, peer_of
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ANONYMOUS, Peer
-from swarm.ports.system.newer_calls import memory_file
+from swarm.ports.system.syscalls import memory_file
 
 KEY_EXCHANGE = "prime256v1"
 """The curve for the client's key exchange. The certificates use it too, and every TLS 1.3 server must support it

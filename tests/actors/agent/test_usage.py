@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 import trio
 
-from swarm.actors.agent.measuring import MeasuredTask, UsageKeeper, own_address
 from swarm.actors.agent.session import SessionUp
+from swarm.actors.agent.usage import MeasuredTask, UsageKeeper, own_address
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.http.server import Server

@@ -12,7 +12,7 @@ from attrs import define, field, frozen
 from swarm.actors.agent.agent import Agent
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.messages import SessionNews
-from swarm.actors.agent.tasks.start_gate import StartGate
+from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.model.ids import FileNumber, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import ContainerSpec, FileUse, NodeDescription, Port, ProcessSpec, ServiceSpec, TaskSpec

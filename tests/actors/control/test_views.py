@@ -12,16 +12,16 @@ from swarm.commands.tables import replicas_text
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import JoinTokens, ManagerStatus, NodeStatus, TaskStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import (
     Global,
     Replicated,
     ReplicatedJob,
 )
 from swarm.model.states import NodeState, Role, TaskState
-from swarm.plan.progress.preview import PlannedStep
 from swarm.plan.requests import lookup
 from swarm.plan.requests.lookup import find_node, find_service, find_task
+from swarm.plan.what_if.service_preview import PlannedStep
 from swarm.wire.messages.node import MemberView
 from tests.plan.requests.world import World, web
 

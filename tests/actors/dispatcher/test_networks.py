@@ -11,7 +11,7 @@ from swarm.model.ids import NodeId, NodeNumber, RevisionNumber, TaskId
 from swarm.model.objects import Network, Revision, Task, TaskAddress, TaskStatus
 from swarm.model.specs import ContainerSpec, NetworkUse
 from swarm.model.states import TaskState
-from swarm.plan.networks import roll
+from swarm.plan.networks import versioned_table
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import Assignments
 from tests.actors.dispatcher.world import N1, N2, SERVICE, SPEC, Agent, World, caller, task, world
@@ -105,8 +105,8 @@ async def test_a_slow_reader_gets_one_message_of_all_that_happened(autojump_cloc
 async def test_changes_gather_while_many_nodes_are_told(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(roll, "NODES_AT_ONCE", 0)
-    monkeypatch.setattr(roll, "NODE_SHARE_S", 0.2)
+    monkeypatch.setattr(versioned_table, "NODES_AT_ONCE", 0)
+    monkeypatch.setattr(versioned_table, "NODE_SHARE_S", 0.2)
     async with world(*CHANGES, Create(on_network(2, N2))) as here:
         first, _ = await registered(here)
         for number in range(10, 20):

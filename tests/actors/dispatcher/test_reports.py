@@ -6,7 +6,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.dispatcher.permitted import TEXT_MAX
+from swarm.actors.dispatcher.permissions import TEXT_MAX
 from swarm.model.changes import Create, Update
 from swarm.model.ids import NO_NODE, Instant, TaskId, Version
 from swarm.model.objects import TaskStatus

@@ -7,8 +7,8 @@ import trio
 from attrs import evolve
 
 from swarm.actors.doctor.examiner import ACTOR, LOCKED_MAX
-from swarm.actors.doctor.service_trials import SETTLED_S
-from swarm.model.addresses.mesh import mesh_address
+from swarm.actors.doctor.service_probes import SETTLED_S
+from swarm.model.addresses.published_ports import mesh_address
 from swarm.model.ids import NodeId
 from swarm.model.specs import Port, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import PublishMode, Role

@@ -12,7 +12,7 @@ from swarm.csi.errors import CallError
 from swarm.model.specs import DriverVolumeSpec
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume
 from tests.actors.doctor.test_doctor import examine
 from tests.sim.csi_storage import DRIVER
 from tests.sim.plants.drivers import Storage, database

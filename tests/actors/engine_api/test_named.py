@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from swarm.actors.engine_api.front import Front
+from swarm.actors.engine_api.dispatch import Front
 from swarm.http.routes import Route
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.ports.clock import SystemClock

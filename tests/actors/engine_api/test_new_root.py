@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from swarm.ca import certificates as pki
-from swarm.docker_api.came import Came
 from swarm.docker_api.cluster import SentRoot, read_root
+from swarm.docker_api.json_field import Came
 from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World
 from tests.actors.engine_api.clients import Docker, on_cluster

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from swarm.actors.images import images
-from swarm.plan.images.logins import RegistryLogin
+from swarm.plan.images.registry_credentials import RegistryLogin
 from swarm.runtime.errors import SwarmError
 
 

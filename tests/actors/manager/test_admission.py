@@ -16,9 +16,9 @@ from swarm.ca.identity import Peer, PeerRole
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import ClusterId, Instant, NodeId, Version
 from swarm.model.objects import Cluster, Node
-from swarm.model.people import Access, Person
 from swarm.model.states import Role
 from swarm.model.store.store import Store
+from swarm.model.users import Access, Person
 from swarm.runtime.actor import Actor, on
 from swarm.runtime.scope import open_scope
 from swarm.runtime.turn import Turn

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from swarm.actors.manager import manager
-from swarm.actors.manager.life import ManagerLife
+from swarm.actors.manager.handle import ManagerLife
 from swarm.actors.manager.manager import _ask_to_join, _leader_link, _Leading, _learn_address
 from swarm.actors.meters import Meters
 from swarm.actors.raft.messages import Leadership

@@ -25,8 +25,8 @@ from swarm.model.ids import Ids, Instant, NodeId, TaskId, Version
 from swarm.model.objects import Node
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.aside import about
 from swarm.plan.base import Plan
+from swarm.plan.quarantine import about
 from swarm.runtime import (
     Actor,
     ErrorCode,

@@ -17,7 +17,7 @@ from attrs import frozen
 from swarm.actors.networks.answers import OUTSIDE_S
 from swarm.actors.networks.dns import Code
 from swarm.actors.networks.resolver import Resolver
-from swarm.executors.abilities import Asker
+from swarm.executors.capabilities import Asker
 from swarm.model.addresses.subnets import NetworkPlace, place_of
 from swarm.model.changes import Create
 from swarm.model.ids import NodeId, NodeNumber, RevisionNumber, ServiceId, Slot, TaskId, Version

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from swarm.actors.networks.answers import OUTSIDE_S
 from swarm.actors.networks.dns import Code, addresses_reply, failure_reply, is_query, read_question, replies_to
 from swarm.actors.networks.resolver import LISTEN_AGAIN_S, OUTSIDE_MAX, OUTSIDE_OF_ONE_MAX, Resolver
-from swarm.executors.abilities import Asker
+from swarm.executors.capabilities import Asker
 from swarm.model.addresses.subnets import NetworkPlace
 from swarm.plan.networks.precedence import Claim, Claims
 from swarm.ports.entropy import SeededEntropy

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from swarm.actors.networks.dns import Code, failure_reply, read_question
 from swarm.actors.networks.resolver import OUTSIDE_OF_ONE_MAX, Resolver
-from swarm.executors.abilities import Asker
-from swarm.executors.docker.cluster_networks.askers import asker_of
+from swarm.executors.capabilities import Asker
+from swarm.executors.docker.cluster_networks.dns_clients import asker_of
 from swarm.executors.docker.config import container_config
 from swarm.model.changes import Create
 from swarm.model.ids import NodeNumber, RevisionNumber, ServiceId, Slot, TaskId, Version

@@ -10,7 +10,7 @@ import pytest
 import typer
 from attrs import field, frozen
 
-from swarm.commands.context import Context
+from swarm.commands.common.context import Context
 from swarm.commands.local import stopping
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import Availability
@@ -19,7 +19,7 @@ from swarm.testing.sim.containers import simulated_containers
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.node import CheckLeave, LeaveProgress
-from tests.sim.plots import change_node
+from tests.sim.scenario_helpers import change_node
 
 WARNING = "this node has the only data of volume data"
 

@@ -13,9 +13,9 @@ from attrs import evolve
 from swarm.actors.agent.messages import AgentStatus, GetAgentStatus, SessionNews
 from swarm.actors.context import NodeContext
 from swarm.actors.identity.messages import RenewNow, TrustRoots
-from swarm.actors.manager.life import ManagerLife
-from swarm.actors.node.facts import Facts
+from swarm.actors.manager.handle import ManagerLife
 from swarm.actors.node.leaving import Leaving
+from swarm.actors.node.lifecycle_state import Facts
 from swarm.actors.node.node import NodeActor
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.ca.credentials import Credentials

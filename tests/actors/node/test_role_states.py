@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 import trio
 
-from swarm.actors.node.facts import End, Facts
+from swarm.actors.node.lifecycle_state import End, Facts
 from swarm.actors.node.role_states import LOG_LEFT, Roles, RoleState, state_of
 from swarm.ca.identity import PeerRole
 from swarm.ports.storage.node_file import NodeFile

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from swarm.actors.context import NodeConfig
-from swarm.actors.node.life import StartCallbacks
+from swarm.actors.node.lifecycle import StartCallbacks
 from swarm.actors.node.standby import run_standby
 from swarm.http.server import Server
 from swarm.http.values import Answer, HttpRequest, json_response

@@ -27,7 +27,7 @@ from swarm.plan.networks.tunnels import OwnKey
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.links import Devices
-from swarm.ports.packets.wireguard import WireGuard
+from swarm.ports.wireguard import WireGuard
 from swarm.runtime import Ref, Scope
 from tests.executors.docker.machines import run
 from tests.ports.spaces import Space

@@ -12,17 +12,17 @@ import trio
 from attrs import evolve
 from trio.testing import MockClock
 
-from swarm.actors.agent.tasks.start_gate import NotAdmitted
+from swarm.actors.agent.tasks.volume_gate import NotAdmitted
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.executors.base import Workload
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import MoveStep
-from swarm.model.volume_markers import DirectoryRole, Promotion, PromotionSource, start_generation
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.volume_disk import DiskVolumeStorage, FolderEngine
-from swarm.ports.storage.volume_storage import VolumeError, VolumeStorage
+from swarm.model.volumes.markers import DirectoryRole, Promotion, PromotionSource, start_generation
+from swarm.ports.volumes import procedures
+from swarm.ports.volumes.disk import DiskVolumeStorage, FolderEngine
+from swarm.ports.volumes.storage import VolumeError, VolumeStorage
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.transfer.messages import Done, Failure, FailureKind
 from swarm.wire.messages import volume_moves as api

@@ -12,8 +12,8 @@ import trio
 from attrs import evolve
 
 from swarm.actors.context import NodeConfig
-from swarm.actors.node.facts import End
-from swarm.actors.node.life import StartCallbacks, run_node
+from swarm.actors.node.lifecycle import StartCallbacks, run_node
+from swarm.actors.node.lifecycle_state import End
 from swarm.actors.node.system_ports import SystemPorts
 from swarm.model.states import Role
 from swarm.ports.network.net import DialError

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.commands.compose.exported import compose_file
+from swarm.commands.compose.export import compose_file
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.stacks.plan import Present, fitted, steps
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, DriverVolumeSpec, Mount
 from swarm.model.states import MountType, Sharing, VolumeScope
-from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.model.volumes.csi import DriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume
 from swarm.wire.messages.volumes import VolumeView
 from tests.commands.compose.test_order import stack_of
 

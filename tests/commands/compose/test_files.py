@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from swarm.commands.compose.source.files import FILES_MAX, ComposeFile, read_files
-from swarm.commands.compose.source.printed import PROJECT, as_file, to_yaml
+from swarm.commands.compose.source.printer import PROJECT, as_file, to_yaml
 from swarm.commands.compose.source.text import ComposeError
 
 

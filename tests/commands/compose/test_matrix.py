@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve
 
 from swarm.commands.compose.keys import SECTIONS, Fate, Key
-from swarm.commands.compose.source.printed import to_yaml
+from swarm.commands.compose.source.printer import to_yaml
 from swarm.commands.compose.source.syntax import documents
 from swarm.commands.compose.source.text import ComposeError, Text, Value
 from swarm.commands.compose.stack import ComposeFile, Stack, read_stack

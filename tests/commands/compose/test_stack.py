@@ -12,13 +12,13 @@ import pytest
 import yaml
 from attrs import evolve
 
+from swarm.commands.common.output import to_json
 from swarm.commands.compose.source.files import ComposeFile, read_files
 from swarm.commands.compose.source.merge import merged
-from swarm.commands.compose.source.printed import as_file, to_yaml
+from swarm.commands.compose.source.printer import as_file, to_yaml
 from swarm.commands.compose.source.syntax import documents
 from swarm.commands.compose.source.text import ComposeError, Text, Value
 from swarm.commands.compose.stack import Stack, StackFile, read_stack
-from swarm.commands.output import to_json
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, FileUse, Mount, NetworkUse, Port, ServiceSpec

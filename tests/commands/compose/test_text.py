@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.commands.compose.source.env_files import file_variables, raw_variables
-from swarm.commands.compose.source.printed import to_yaml
+from swarm.commands.compose.source.printer import to_yaml
 from swarm.commands.compose.source.syntax import VALUES_MAX, documents
 from swarm.commands.compose.source.text import CHARACTERS_MAX, ComposeError, Text, Value
 from swarm.commands.compose.source.variables import all_expanded, expanded

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.commands.outside_root import read_outside_root
+from swarm.commands.cluster.external_ca import read_outside_root
 
 
 def test_a_node_does_not_read_its_root_from_standard_input(capfd: pytest.CaptureFixture[str]) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.commands.context import Context
+from swarm.commands.common.context import Context
 from swarm.commands.services.services import history
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Node, Revision

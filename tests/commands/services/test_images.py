@@ -13,10 +13,10 @@ from typing import Any, ClassVar
 
 import pytest
 
-from swarm.commands.context import Context
-from swarm.commands.services.digests import resolved, with_credentials, with_digest
+from swarm.commands.common.context import Context
+from swarm.commands.services.image_digests import resolved, with_credentials, with_digest
 from swarm.executors.base import ExecutorError
-from swarm.executors.docker import pulls
+from swarm.executors.docker import image_pulls
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.images import ImageOrigin, OfferProgress
@@ -92,7 +92,7 @@ def test_a_name_means_what_was_built_here_or_else_the_registrys(
             raise ExecutorError("not found")
         return f"{image}:latest@{in_registry}"
 
-    monkeypatch.setattr(pulls, "image_of_now", image_of_now)
+    monkeypatch.setattr(image_pulls, "image_of_now", image_of_now)
     monkeypatch.setattr(Node, "origins", {} if origin is None else {"app": origin})
     spec = ServiceSpec("web", TaskSpec(ContainerSpec("app")))
     try:
@@ -137,7 +137,7 @@ def waiting_engine(tmp_path: Path) -> Iterator[list[str]]:
 def test_a_registry_that_is_silent_is_waited_for_once_and_named_instead_of_the_engine(
     waiting_engine: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(pulls, "REGISTRY_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(image_pulls, "REGISTRY_TIMEOUT_S", 0.2)
     silent: set[str] = set()
     for image in ("app:1", "shop/app:2", "registry.example:5000/app:3"):
         spec = ServiceSpec("web", TaskSpec(ContainerSpec(image)))

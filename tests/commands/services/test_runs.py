@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from swarm.commands.context import Context, ExitCode
-from swarm.commands.progress import Wait
-from swarm.commands.services import runs, services
+from swarm.commands.common.context import Context, ExitCode
+from swarm.commands.common.progress import Wait
+from swarm.commands.services import cron_runs, services
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
@@ -28,7 +28,7 @@ class Daemon(Context):
 
 def test_a_service_that_is_no_job_has_no_runs(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
-        runs.runs(Daemon("unused"), "web")
+        cron_runs.runs(Daemon("unused"), "web")
     said = capsys.readouterr()
     assert (end.value.code, said.out) == (ExitCode.FAILED, "")
     assert "web is no job" in said.err and "swarm svc ps web" in said.err

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.commands import parse
+from swarm.commands.common import parse
 from swarm.commands.services.flags import SERVICE_FLAGS, On
 from swarm.commands.services.services import with_contents
 from swarm.commands.services.spec import changed_spec, new_spec, scaled_spec

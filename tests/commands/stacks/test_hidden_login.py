@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from attrs import evolve, frozen
 
-from swarm.actors.control.replies import restore_hidden, veil
-from swarm.commands.progress import Wait
+from swarm.actors.control.user_replies import restore_hidden, veil
+from swarm.commands.common.progress import Wait
 from swarm.commands.stacks import stack
 from swarm.commands.stacks.stack import DeployOptions, Resolve
 from swarm.model.hidden import get_login, replace_login
-from swarm.model.people import Access, Person
+from swarm.model.users import Access, Person
 from swarm.wire.messages.control import GetService, ListServices, ServiceView, ServiceWritten, UpdateService
 from tests.commands.stacks.test_stack import WEB, Cluster
 

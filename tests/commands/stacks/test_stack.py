@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 from attrs import evolve, field, frozen
 
-from swarm.commands.compose.exported import STACK_IMAGE
-from swarm.commands.context import Context
-from swarm.commands.progress import Wait
+from swarm.commands.common.context import Context
+from swarm.commands.common.progress import Wait
+from swarm.commands.compose.export import STACK_IMAGE
 from swarm.commands.stacks import stack
 from swarm.commands.stacks.stack import DeployOptions, Resolve
-from swarm.model.copies import Copies, CopyRule, OnLoss
 from swarm.model.ids import FileNumber, NodeId, ServiceId
 from swarm.model.objects import Home, Network, Service, UpdateStatus, Volume
 from swarm.model.specs import NEWEST, ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind, UpdateState
+from swarm.model.volumes.replicas import Copies, CopyRule, OnLoss
 from swarm.wire.messages.control import (
     CreateService,
     GetService,

@@ -9,7 +9,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.commands.output import columns
+from swarm.commands.common.output import columns
 from swarm.commands.top.columns import List
 from swarm.commands.top.screen import Screen, Wish
 from swarm.commands.top.terminal import keys_of
@@ -17,7 +17,7 @@ from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, Ta
 from swarm.model.objects import Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState, UpdateState
-from swarm.plan.narration import Action, ClusterEvent, Subject
+from swarm.plan.cluster_events import Action, ClusterEvent, Subject
 from swarm.wire.messages.control import NodeView, ServiceView, TaskView
 from swarm.wire.messages.overview import ClusterChanges
 

@@ -20,7 +20,7 @@ from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, Ta
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.narration import Action, ClusterEvent, Subject
+from swarm.plan.cluster_events import Action, ClusterEvent, Subject
 from swarm.wire.messages.control import (
     FollowLogs,
     ListNodes,

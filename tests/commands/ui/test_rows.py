@@ -10,7 +10,7 @@ from attrs import evolve
 from swarm.commands.ui.rows import GROUPS_MAX, NAMES_MAX, Tone, grouped, node_row, page_changes, service_row, task_row
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import NodeDescription, NodeSpec, ProcessSpec, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, NodeState, Role, TaskState, UpdateState
 from swarm.wire.messages.control import NodeView, ServiceView, ServiceWhy, SlotWhy, TaskView

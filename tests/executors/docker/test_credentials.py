@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarm.executors.base import ExecutorError
-from swarm.executors.docker.pulls import credentials_for, parse_auth
+from swarm.executors.docker.image_pulls import credentials_for, parse_auth
 
 
 def test_each_registry_has_its_own_credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.confined import ConfinedWorkload
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.executors.docker.image_access import check_image
-from swarm.executors.docker.pulls import Images
+from swarm.executors.docker.image_pulls import Images
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.specs.confinement import Confinement

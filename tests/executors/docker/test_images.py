@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from swarm.executors.base import ExecutorError, LogOptions, TemporaryError
-from swarm.executors.docker.pulls import image_of_now
+from swarm.executors.docker.image_pulls import image_of_now
 from swarm.model.specs import ContainerSpec
 from tests.executors.docker.world import DockerHarness, prepared, running_executor
 

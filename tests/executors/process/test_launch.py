@@ -18,7 +18,7 @@ from swarm.executors.process import ProcessExecutor, shim
 from swarm.executors.process.launch import prepare_launch
 from swarm.model.specs import ProcessSpec
 from swarm.ports.storage import disk
-from swarm.ports.system.process_room import ProcessRoom
+from swarm.ports.system.pid_capacity import ProcessRoom
 from tests.executors.process.world import output, printed, shell, started, task
 
 pytestmark = pytest.mark.integration

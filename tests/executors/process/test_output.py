@@ -17,7 +17,15 @@ from swarm.executors.base import LogLine, LogOptions, Stream
 from swarm.executors.lines import separate
 from swarm.executors.process import output
 from swarm.executors.process.layout import Layout
-from swarm.executors.process.marks import (
+from swarm.executors.process.log_rotation import (
+    DROPPED,
+    HOLE_BYTES,
+    OUTPUT_BYTES_KEPT,
+    OUTPUT_BYTES_MAX,
+    tend,
+)
+from swarm.executors.process.output import LOST_LINE_BYTES_MAX, PIECE_BYTES, Output
+from swarm.executors.process.time_marks import (
     MARK_BYTES,
     MARKS_MAX,
     Mark,
@@ -26,15 +34,7 @@ from swarm.executors.process.marks import (
     encode_marks,
     thin,
 )
-from swarm.executors.process.output import LOST_LINE_BYTES_MAX, PIECE_BYTES, Output
-from swarm.executors.process.tending import (
-    DROPPED,
-    HOLE_BYTES,
-    OUTPUT_BYTES_KEPT,
-    OUTPUT_BYTES_MAX,
-    tend,
-)
-from swarm.executors.process.witness import Witness
+from swarm.executors.process.write_order import Witness
 from swarm.model.ids import Instant, TaskId
 from swarm.ports.storage import disk
 from swarm.ports.system.file_watch import FileWatch

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.executors.abilities import Stray
+from swarm.executors.capabilities import Stray
 from swarm.executors.process import ProcessExecutor
 from swarm.model.ids import NodeId, TaskId
 from swarm.ports.system import processes

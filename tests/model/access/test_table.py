@@ -8,13 +8,11 @@ import attrs
 import pytest
 from attrs import evolve, frozen
 
-from swarm.actors.control.permissions import REQUESTS, RULES
+from swarm.actors.control.user_permissions import REQUESTS, RULES
+from swarm.model.access.field_rules import Surroundings, VerdictKind
 from swarm.model.access.privileges import Privilege
 from swarm.model.access.table import SPECS, find_privileges
-from swarm.model.access.verdicts import Surroundings, VerdictKind
-from swarm.model.people import Access
-from swarm.model.powers import powers_of
-from swarm.model.shares import with_login
+from swarm.model.host_privileges import powers_of
 from swarm.model.specs import (
     Autoscale,
     ContainerSpec,
@@ -33,6 +31,8 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import MountType, NetworkMode, PidMode
+from swarm.model.users import Access
+from swarm.model.volumes.network_shares import with_login
 
 PLAIN = ContainerSpec("nginx")
 NFS = {"type": "nfs", "o": "addr=10.0.0.1", "device": ":/data"}

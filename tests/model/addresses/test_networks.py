@@ -9,7 +9,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.model.addresses.mesh import NODES
+from swarm.model.addresses.published_ports import NODES
 from swarm.model.addresses.subnets import (
     POOLS,
     NetworkPlace,

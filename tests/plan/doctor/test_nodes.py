@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.addresses.mesh import MESH_PLUGIN, SLOW_TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import MESH_PLUGIN, SLOW_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import Node, NodeStatus
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
 from swarm.plan.doctor.facts import Answer, Check, Finding, NoAnswer, NodeFacts
 from swarm.plan.doctor.node_findings import FINDINGS_MAX, Examined, Norm, node_findings, usual_clock_s, with_locked
-from swarm.plan.doctor.words import TEXT_MAX
+from swarm.plan.doctor.phrases import TEXT_MAX
 from swarm.plan.nodes.offers import NOT_ROOT, offering
 from swarm.plan.nodes.runtimes import silence_note
 

@@ -12,7 +12,7 @@ from swarm.plan.doctor.facts import Finding
 from swarm.plan.doctor.volume_findings import WAIT_S, volume_findings, wait_findings
 from swarm.plan.volumes.failover import apply_failover_report, set_aside
 from swarm.plan.volumes.migration import apply_pass_report
-from tests.plan.drivers import world as drivers
+from tests.plan.volumes.csi import world as drivers
 from tests.plan.volumes.replication_world import CopyingWorld, copying
 from tests.plan.volumes.world import database
 from tests.plan.world import World

@@ -8,10 +8,10 @@ from swarm.model.changes import Create
 from swarm.model.ids import ClusterId, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster, Node, Revision, Service
-from swarm.model.people import Access, Person
 from swarm.model.specs import ContainerSpec, HeldImage, NodeDescription, ServiceSpec, TaskSpec
 from swarm.model.specs.confinement import Confinement
 from swarm.model.store.store import Store
+from swarm.model.users import Access, Person
 from swarm.plan.images.access import find_image_refusal, find_owner, list_stacks, may_assign_name, substitute_name
 
 SHOP, BLOG, NEUTRAL, PUBLIC = (f"sha256:{digit * 64}" for digit in "1234")

@@ -25,7 +25,7 @@ from swarm.model.specs import ContainerSpec, Guest, NetworkUse, NodeDescription,
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
-from swarm.plan.networks import roll
+from swarm.plan.networks import versioned_table
 from swarm.plan.networks.directory import Directory, SentVersions, address_of, peer_of
 from swarm.plan.networks.names import NameTable, NetworkChange
 from tests.examples import examples
@@ -225,7 +225,7 @@ def test_a_node_without_a_number_is_told_when_it_has_one() -> None:
 
 
 def test_a_slow_reader_is_told_all_when_what_it_missed_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(roll, "GONE_MAX", 3)
+    monkeypatch.setattr(versioned_table, "GONE_MAX", 3)
     it = Cluster()
     for number in (0, 1):
         it.task(f"t{number}", node=NODES[number])

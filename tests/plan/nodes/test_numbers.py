@@ -13,7 +13,7 @@ from swarm.model.ids import Instant
 from swarm.model.objects import Network, Node
 from swarm.model.store.store import Store
 from swarm.plan.nodes.numbers import NumbersPlanner
-from swarm.plan.progress.rehearsal import Rehearsal
+from swarm.plan.what_if.dry_run import Rehearsal
 from tests.examples import examples
 
 NETWORK = Create(Network("back", 1, "10.64.0.0/16"))

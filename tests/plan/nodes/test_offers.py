@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.model.addresses.mesh import MESH_PLUGIN, TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.specs import NodeDescription
 from swarm.plan.nodes.offers import completed, lacking, offering, why_without

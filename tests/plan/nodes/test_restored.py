@@ -9,12 +9,12 @@ from swarm.model.changes import Create
 from swarm.model.ids import ClusterId, FileNumber, Instant, NodeId, RaftId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.objects import Cluster, ClusterFile, JoinTokens, ManagerStatus, Node, Revision, Service, Task
-from swarm.model.people import Access, Person
 from swarm.model.specs import FileUse, NodeSpec, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, Role, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.logins import needs_invitation
+from swarm.model.users import Access, Person
 from swarm.plan.restore import restore
+from swarm.plan.user_logins import needs_invitation
 
 KEY = ClusterFile(FileKind.SECRET, "key", FileNumber(3), b"hunter2")
 USE = FileUse(KEY.kind, KEY.name, KEY.number)

@@ -13,7 +13,7 @@ from swarm.model.specs import Global, Replicated, ReplicatedJob, RestartPolicy
 from swarm.model.states import Availability, RestartCondition, TaskState
 from swarm.plan.nodes.runtimes import SILENT_S, RuntimesPlanner
 from swarm.plan.reap import Reaper
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from tests.plan.world import World, planners, spec
 
 

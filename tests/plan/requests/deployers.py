@@ -5,12 +5,12 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.actors.control.api import accept_request
-from swarm.actors.control.permissions import permit
+from swarm.actors.control.user_permissions import permit
 from swarm.model.changes import Create, Update
 from swarm.model.objects import Network
-from swarm.model.people import Access, Person
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, MountType
+from swarm.model.users import Access, Person
 from swarm.plan.requests import services as writes
 from swarm.plan.requests.authorization import authorize_changes, find_author
 from swarm.plan.requests.secrets import create_file, update_file

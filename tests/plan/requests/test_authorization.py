@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.permissions import permit
-from swarm.executors.programs import Program
+from swarm.actors.control.user_permissions import permit
+from swarm.executors.exec import Program
 from swarm.model.changes import Delete, Kind
 from swarm.model.ids import RevisionNumber
 from swarm.model.labels import STACK_LABEL
@@ -42,11 +42,11 @@ from swarm.plan.doctor.access_findings import find_excess_privileges
 from swarm.plan.requests import services as writes
 from swarm.plan.requests.authorization import authorize_changes
 from swarm.plan.requests.volumes import set_copies
-from swarm.plan.volumes import groups
+from swarm.plan.volumes import colocation
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume
+from swarm.wire.messages.exec import RunProgram
 from swarm.wire.messages.networks import CreateNetwork
-from swarm.wire.messages.programs import RunProgram
 from swarm.wire.messages.secrets import CreateFile, InspectFile
 from swarm.wire.messages.volumes import SetCopies
 from tests.plan.requests.deployers import ADMIN, ANNA, BIND, DEPLOYER, Cluster, build
@@ -265,7 +265,7 @@ def test_replication_check_expands_a_large_service_a_few_times_only(cluster, mon
     own = Mount("/d", "shop_data")
     set_rule(cluster, "shop_data")
     cluster.deploy(ADMIN, build("backup", mounts=(own, *(Mount(f"/{n}", f"blog_{n}") for n in range(50)))))
-    monkeypatch.setattr(groups, "volume_names", expand := Mock(wraps=groups.volume_names))
+    monkeypatch.setattr(colocation, "volume_names", expand := Mock(wraps=colocation.volume_names))
     cluster.deploy(DEPLOYER, build(mounts=(own,)))
     assert 0 < expand.call_count <= 3
 

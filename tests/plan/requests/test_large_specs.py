@@ -5,11 +5,11 @@ from __future__ import annotations
 import tracemalloc
 from unittest.mock import Mock
 
-from swarm.model.mounts import is_on_one_node
 from swarm.model.specs import Mount
 from swarm.model.states import MountType
+from swarm.model.volumes.mounts import is_on_one_node
 from swarm.plan.access.requirements import find_requirements
-from swarm.plan.volumes.groups import find_colocated_names
+from swarm.plan.volumes.colocation import find_colocated_names
 from tests.plan.requests.deployers import ANNA, DEPLOYER, Cluster, build
 
 
@@ -28,6 +28,6 @@ def test_grouping_volumes_reads_each_template_a_few_times_only(monkeypatch):
     mounts = tuple(Mount(f"/{n}", f"shop_{n}_{{{{.Task.Slot}}}}") for n in range(100))
     cluster = Cluster()
     cluster.deploy(DEPLOYER, build(mounts=mounts))
-    monkeypatch.setattr("swarm.model.mounts.is_on_one_node", read := Mock(wraps=is_on_one_node))
+    monkeypatch.setattr("swarm.model.volumes.mounts.is_on_one_node", read := Mock(wraps=is_on_one_node))
     assert len(find_colocated_names(cluster.store, ["shop_0_1"])) == len(mounts)
     assert 0 < read.call_count <= 3 * len(mounts)

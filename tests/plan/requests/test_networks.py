@@ -7,8 +7,8 @@ from ipaddress import IPv6Network
 import pytest
 from attrs import evolve
 
-from swarm.actors.unshown import shown
-from swarm.model.addresses.mesh import TUNNEL_PLUGIN
+from swarm.actors.render_fallback import shown
+from swarm.model.addresses.published_ports import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Advance, Create, Update
 from swarm.model.ids import NodeNumber, RaftId, RevisionNumber, ServiceId, TaskId

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.docker_api.directory import ObjectIndex
 from swarm.docker_api.fields.service import BLANK, read_service
+from swarm.docker_api.object_index import ObjectIndex
 from swarm.docker_api.service_json import service_json
-from swarm.model.addresses.mesh import MESH_PLUGIN
+from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import RaftId, ServiceId
 from swarm.model.objects import ManagerStatus, NodeStatus, Service, UpdateStatus

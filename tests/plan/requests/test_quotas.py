@@ -5,12 +5,11 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.people import describe_overlaps, describe_user, written
-from swarm.commands.people import describe_quota, parse_quota
+from swarm.actors.control.users import describe_overlaps, describe_user, written
+from swarm.commands.users.users import describe_quota, parse_quota
 from swarm.model.changes import Advance, Delete, Kind, Update
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import UpdateStatus
-from swarm.model.people import Access, Person, Quota
 from swarm.model.specs import (
     Autoscale,
     Global,
@@ -24,8 +23,9 @@ from swarm.model.specs import (
     Schedule,
 )
 from swarm.model.states import TaskState, UpdateState
+from swarm.model.users import Access, Person, Quota
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.people import WritePerson
+from swarm.wire.messages.users import WritePerson
 from tests.plan.requests.deployers import ADMIN, ANNA, DEPLOYER, Cluster, build
 from tests.plan.requests.world import NOW
 

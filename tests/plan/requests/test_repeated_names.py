@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
-from swarm.actors.control import foresight
+from swarm.actors.control import what_if
 from swarm.model.states import FileKind
 from swarm.plan.requests import networks as network_requests
 from swarm.plan.requests import secrets as secret_requests
-from swarm.wire.messages.foresight import Foresee
+from swarm.wire.messages.what_if import Foresee
 from tests.plan.requests.deployers import Cluster
 
 
@@ -20,8 +20,8 @@ def spy_on(monkeypatch, module, name):
 
 def test_what_if_looks_up_each_node_once(monkeypatch):
     cluster, find_node = Cluster(), Mock()
-    monkeypatch.setattr(foresight, "find_node", find_node)
-    foresight._happening(cluster.store, Foresee(lost=("a",) * 100, drained=("b",) * 100), cluster.ids)
+    monkeypatch.setattr(what_if, "find_node", find_node)
+    what_if._happening(cluster.store, Foresee(lost=("a",) * 100, drained=("b",) * 100), cluster.ids)
     assert find_node.call_count == 2
 
 

@@ -12,14 +12,14 @@ from swarm.ca.tokens import check_root, parse_token
 from swarm.model.changes import Create, Update
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node, NodeStatus
-from swarm.model.people import Person
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
+from swarm.model.users import Person
 from swarm.model.versions import VERSION
-from swarm.plan.logins import needs_invitation
 from swarm.plan.requests.lookup import the_cluster
 from swarm.plan.requests.root_rotation import GRACE_S_MIN, replace_root, root_view, sign_new_root, wanted_root
 from swarm.plan.requests.transactions import check_versions
+from swarm.plan.user_logins import needs_invitation
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.roots import GRACE_S, RotateRoot

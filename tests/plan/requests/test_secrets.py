@@ -7,11 +7,10 @@ from contextlib import nullcontext
 import pytest
 from attrs import evolve
 
-from swarm.actors.dispatcher.permitted import file_for
+from swarm.actors.dispatcher.permissions import file_for
+from swarm.actors.render_fallback import shown
 from swarm.actors.store.proposals import ENTRY_BYTES_MAX
-from swarm.actors.unshown import shown
 from swarm.model.changes import Create, Delete, Group, Kind, Update
-from swarm.model.driver_volumes import DriverVolume
 from swarm.model.ids import FileNumber, Instant, RevisionNumber
 from swarm.model.objects import UpdateStatus, file_key
 from swarm.model.rules.spec_changes import changed_fields
@@ -28,6 +27,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, Role, UpdateState
 from swarm.model.versions import FILE_TEMPLATES, SECRET_DRIVERS, VERSION, group_version, message_version
+from swarm.model.volumes.csi import DriverVolume
 from swarm.plan.requests import secrets as secret_requests
 from swarm.plan.requests import services as writes
 from swarm.plan.requests import transactions as groups

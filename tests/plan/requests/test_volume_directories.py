@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.actors.volumes.orders import tasks_by_node
+from swarm.actors.volumes.node_requests import tasks_by_node
 from swarm.actors.volumes.reports import DIRECTORIES_PER_VOLUME_MAX, check_directories, record_order_failure
 from swarm.model.specs import Mount
 from swarm.model.states import NodeState
-from swarm.model.volume_markers import Directory, Marker, derive_generation, start_generation
+from swarm.model.volumes.markers import Directory, Marker, derive_generation, start_generation
 from swarm.plan.requests.volume_directories import (
     describe_directories,
     promote_directory,

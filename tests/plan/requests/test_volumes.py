@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.actors.volumes.orders import tasks_by_node
+from swarm.actors.volumes.node_requests import tasks_by_node
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Home, Volume

@@ -6,11 +6,11 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Create
-from swarm.model.copies import Copies, CopyRule, OnLoss
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
 from swarm.model.states import FailureAction, MountType, TaskState, UpdateState
+from swarm.model.volumes.replicas import Copies, CopyRule, OnLoss
 from swarm.plan.requests.services import create_service
 from swarm.runtime.errors import ErrorCode, SwarmError
 from tests.plan.requests.world import check_spec

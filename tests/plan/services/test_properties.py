@@ -30,8 +30,8 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
 from swarm.model.store.references import missing
-from swarm.plan.schedule.enforce import ConstraintEnforcer
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.enforce import ConstraintEnforcer
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services import jobs, orchestrator
 from tests.examples import examples
 from tests.plan.world import World, nothing_to_do, planners, service_progress, spec

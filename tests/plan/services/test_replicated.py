@@ -7,7 +7,7 @@ import pytest
 from swarm.model.specs import RestartPolicy
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.plan.reap import Reaper
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.services.restart import WITH_ITS_NODE
 from tests.plan.world import World, nothing_to_do, spec

@@ -11,7 +11,6 @@ from swarm.model.changes import Advance, Update
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
-from swarm.model.people import Access, Person
 from swarm.model.specs import (
     ContainerSpec,
     Global,
@@ -32,8 +31,9 @@ from swarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from swarm.plan.schedule.explain import explain
-from swarm.plan.schedule.planner import Scheduler
+from swarm.model.users import Access, Person
+from swarm.plan.scheduler.explain import explain
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner, Survey
 from tests.plan.world import CountingIds, World, nothing_to_do, planners, spec, started
 

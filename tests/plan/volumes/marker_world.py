@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.volumes.orders import build_promotion_order, tasks_by_node
+from swarm.actors.volumes.node_requests import build_promotion_order, tasks_by_node
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId
 from swarm.model.states import NodeState, TaskState
-from swarm.model.volume_markers import Directory, DirectoryRole, Marker
+from swarm.model.volumes.markers import Directory, DirectoryRole, Marker
 from swarm.plan.nodes.fencing import fence
 from swarm.plan.requests.volumes import move_volume, set_copies
 from swarm.plan.volumes.admission import admit_task

@@ -7,13 +7,13 @@ from typing import Any
 
 from attrs import evolve, frozen
 
-from swarm.actors.volumes.orders import tasks_by_node
+from swarm.actors.volumes.node_requests import tasks_by_node
 from swarm.model.changes import Create, Update
-from swarm.model.copies import CopyRule
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task, Volume
 from swarm.model.states import NodeState, TaskState
+from swarm.model.volumes.replicas import CopyRule
 from swarm.plan.nodes.fencing import fence
 from swarm.plan.volumes.failover import apply_failover_report, set_aside
 from swarm.plan.volumes.replication import apply_round_report

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.model import mounts
 from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
-from swarm.plan.volumes.groups import services_using
+from swarm.model.volumes import mounts
+from swarm.plan.volumes.colocation import services_using
+from swarm.plan.volumes.consumers import active_tasks
 from swarm.plan.volumes.planner import VOLUME_KEY, VolumesMemory, VolumesPlanner
-from swarm.plan.volumes.users import active_tasks
 from tests.plan.volumes.marker_world import MarkerWorld
 from tests.plan.volumes.world import database
 

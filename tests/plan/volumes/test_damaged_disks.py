@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.model.states import NodeState
-from swarm.model.volume_markers import Marker
+from swarm.model.volumes.markers import Marker
 from swarm.plan.requests.volume_directories import promote_directory, prune_directories
 from swarm.wire.messages.volumes import PromoteDirectory, PruneDirectories
 from tests.plan.volumes.marker_world import OPAQUE, SUPERSEDED, UNREADABLE, MarkerWorld, started

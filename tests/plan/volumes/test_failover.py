@@ -7,11 +7,11 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model.copies import OnLoss
 from swarm.model.ids import NodeId
 from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
+from swarm.model.volumes.replicas import OnLoss
 from swarm.plan.volumes.explain import Loss, find_departure_problem, loss_of, span
 from swarm.plan.volumes.failover import apply_failover_report, fail_over_to, given_up, only_on, set_aside
 from swarm.plan.volumes.replication_planner import CopiesPlanner

@@ -7,14 +7,14 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.actors.volumes.orders import tasks_by_node
+from swarm.actors.volumes.node_requests import tasks_by_node
 from swarm.model.changes import Create, Update
-from swarm.model.copies import OnLoss
 from swarm.model.ids import TaskId
 from swarm.model.specs import EXTERNAL, Placement, Replicated, ReplicatedJob
 from swarm.model.states import Availability, MoveStep, NodeState, Role, TaskState
 from swarm.model.versions import VOLUME_GENERATIONS
-from swarm.model.volume_markers import Marker, continue_generation, derive_generation, start_generation
+from swarm.model.volumes.markers import Marker, continue_generation, derive_generation, start_generation
+from swarm.model.volumes.replicas import OnLoss
 from swarm.plan.requests.volume_directories import set_homes
 from swarm.plan.requests.volumes import move_volume, remove_volumes, volume_views
 from swarm.plan.volumes.explain import loss_of

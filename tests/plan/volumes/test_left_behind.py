@@ -6,18 +6,18 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Create, Update
-from swarm.model.copies import OnLoss
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import Home, ManagerStatus, Volume
 from swarm.model.specs import ContainerSpec, Global, Mount, Placement, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
-from swarm.model.specs.schedule import Schedule
+from swarm.model.specs.cron import Schedule
 from swarm.model.states import Availability, MountType, Role
+from swarm.model.volumes.replicas import OnLoss
 from swarm.plan.progress.drain import drain_progress
-from swarm.plan.progress.foreseen import ForeseenMove, Foresight
-from swarm.plan.progress.foresight import Happening, foresee
 from swarm.plan.slices import in_one_go
 from swarm.plan.volumes.left_behind import WARNINGS_MAX, leave_warnings
 from swarm.plan.volumes.migration import find_drain_moves
+from swarm.plan.what_if.predict import Happening, foresee
+from swarm.plan.what_if.results import ForeseenMove, Foresight
 from tests.plan.volumes.replication_world import CopyingWorld
 from tests.plan.volumes.world import database
 from tests.plan.world import CountingIds

@@ -13,7 +13,7 @@ from swarm.model.objects import Move, Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ResourceRequirements, Resources, ServiceSpec
 from swarm.model.states import Availability, MoveStep, NodeState, TaskState
 from swarm.model.versions import VOLUME_HOMES
-from swarm.plan.aside import Stumbled
+from swarm.plan.quarantine import Stumbled
 from swarm.plan.requests.volume_directories import set_homes
 from swarm.plan.requests.volumes import move_volume
 from swarm.plan.volumes.migration import Step, apply_pass_report, find_drain_moves, plan_step

@@ -11,14 +11,14 @@ from swarm.actors.web.exposition import written
 from swarm.actors.web.families import collect_volume_metrics
 from swarm.docker_api.event_json import api_events
 from swarm.model.changes import Change, Create, Update
-from swarm.model.copies import Copies, Copy, CopyRound, CopyRule, Recovery, RoundFailure
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Network, Node, NodeStatus
 from swarm.model.specs import NodeDescription
 from swarm.model.states import MoveStep, NodeState, VolumeReport
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
-from swarm.model.volume_markers import (
+from swarm.model.volumes.local import Home, Move, Verification, Volume
+from swarm.model.volumes.markers import (
     Directory,
     DirectoryRole,
     Generation,
@@ -27,7 +27,7 @@ from swarm.model.volume_markers import (
     derive_generation,
     start_generation,
 )
-from swarm.model.volumes import Home, Move, Verification, Volume
+from swarm.model.volumes.replicas import Copies, Copy, CopyRound, CopyRule, Recovery, RoundFailure
 from swarm.plan.doctor.volume_findings import ABORTED_MOVE_S, volume_findings
 from swarm.plan.journal import BEGINNING, Journal, stamp_volumes
 from swarm.plan.requests.volume_directories import promote_directory

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from swarm.model.changes import Advance, Create, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus, Task
-from swarm.model.reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import Reason, ReasonCode
 from swarm.model.specs import (
     ANYWHERE,
     EXTERNAL,
@@ -25,10 +25,10 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FailureAction, NodeState, Role, TaskState, UpdateOrder
 from swarm.model.versions import VOLUME_HOMES
-from swarm.plan.schedule import by_volume
-from swarm.plan.schedule.explain import explain
-from swarm.plan.schedule.memory import RETRY
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler import by_volume
+from swarm.plan.scheduler.explain import explain
+from swarm.plan.scheduler.memory import RETRY
+from swarm.plan.scheduler.planner import Scheduler
 from tests.plan.volumes.world import World, database, machine
 from tests.plan.world import nothing_to_do
 
@@ -269,8 +269,8 @@ def test_slots_that_wait_for_their_volumes_do_not_starve_later_slots(monkeypatch
     world.pass_time(60)
     world.set_node(nodes[1], availability=PAUSE)
     world.set_node(nodes[2], availability=PAUSE)
-    monkeypatch.setattr(f"swarm.plan.schedule.{limit}", 1)
-    monkeypatch.setattr("swarm.plan.schedule.memory.NEEDS_MAX", 1)
+    monkeypatch.setattr(f"swarm.plan.scheduler.{limit}", 1)
+    monkeypatch.setattr("swarm.plan.scheduler.memory.NEEDS_MAX", 1)
     world.scale(3, "db")
     world.pass_time(60)
     assert world.where() == [nodes[3]]
@@ -348,7 +348,7 @@ def test_a_misplaced_step_that_fails_while_it_stops_is_repeated() -> None:
 
 
 def test_a_plan_examines_a_limited_number_of_blocked_slots(monkeypatch) -> None:
-    monkeypatch.setattr("swarm.plan.schedule.turn.PLACEMENTS_A_PLAN", 5)
+    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_A_PLAN", 5)
     world, examined = World("w1"), []
     world.set_node("w1", availability=PAUSE)
     world.create(database(source="data-{{.Task.Slot}}", mode=Replicated(20)))
@@ -381,7 +381,7 @@ def test_a_scan_that_takes_longer_than_its_own_timer_ends(monkeypatch) -> None:
     world.set_node("w1", availability=PAUSE)
     world.create(database(source="data-{{.Task.Slot}}", mode=Replicated(30)))
     world.pass_time(10)
-    monkeypatch.setattr("swarm.plan.schedule.turn.PLACEMENTS_A_PLAN", 5)
+    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_A_PLAN", 5)
     (memory, keys), wakes = scheduler.start(world.store), {}
     for number in range(60):
         now = world.now + 0.3 * number

@@ -14,7 +14,7 @@ from swarm.model.specs import ContainerSpec, Mode, Mount, NodeDescription, Repli
 from swarm.model.states import NodeState, Role, TaskState
 from swarm.model.versions import VERSION
 from swarm.plan.base import Planner
-from swarm.plan.schedule.planner import Scheduler
+from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.volumes.planner import VolumesPlanner
 from tests.plan import world
 from tests.plan.world import FAST

@@ -12,11 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from swarm.ports.storage import disk, kept_copies, tree_files
+from swarm.ports.storage import disk
 from swarm.ports.storage.files import DiskFiles
-from swarm.ports.storage.tree_copy import CopyBroken, Sender
-from swarm.ports.storage.tree_receiver import Receiver
-from swarm.ports.storage.volume_disk import open_folder
+from swarm.ports.volumes import replica_records, tree_files
+from swarm.ports.volumes.disk import open_folder
+from swarm.ports.volumes.tree_copy import CopyBroken, Sender
+from swarm.ports.volumes.tree_receiver import Receiver
 
 BEYOND_STACK = 1100
 BEYOND_PATH_MAX = 2500
@@ -110,7 +111,7 @@ def test_path_beyond_path_max_is_refused_by_name(root: Path) -> None:
         send(Sender(root / "source"), Receiver(root / "target"))
     assert len(str(refused.value)) < 400
     with pytest.raises(CopyBroken, match=r"the path 'cache/nnn.*' is too long"):
-        kept_copies.hold([Sender(root / "source")], root, 60)
+        replica_records.hold([Sender(root / "source")], root, 60)
 
 
 def test_overlong_paths_in_the_previous_replica_are_removed(root: Path) -> None:

@@ -18,13 +18,14 @@ from subprocess import PIPE
 
 import pytest
 
-from swarm.model.volume_markers import DirectoryRole, start_generation
-from swarm.ports.storage import arrivals, disk, kept_copies, tree_copy, tree_files, tree_receiver, volume_procedures
-from swarm.ports.storage.tree_copy import Sender
-from swarm.ports.storage.tree_receiver import Receiver
-from swarm.ports.storage.volume_disk import open_folder
+from swarm.model.volumes.markers import DirectoryRole, start_generation
+from swarm.ports.storage import disk
+from swarm.ports.volumes import arrivals, procedures, replica_records, tree_copy, tree_files, tree_receiver
+from swarm.ports.volumes.disk import open_folder
+from swarm.ports.volumes.tree_copy import Sender
+from swarm.ports.volumes.tree_receiver import Receiver
 from tests.ports.storage.loop_disks import LoopDisk, mount_new_disk
-from tests.ports.storage.test_tree_copy import content, copy, shake, twins
+from tests.ports.volumes.test_tree_copy import content, copy, shake, twins
 
 DATE = "2026-12-24"
 ACCESS_ACL, DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
@@ -80,13 +81,13 @@ def make_tree(root: Path) -> Path:
 
 def replicate(sender: Sender, data: Path, name: str, base: str = "") -> None:
     """Store a replica beside `data`. It is incremental if `base` names the previous one."""
-    receiver = Receiver(kept_copies.begin(data, base)[0], sender.number if base else 0)
+    receiver = Receiver(replica_records.begin(data, base)[0], sender.number if base else 0)
     copy(sender, receiver)
-    kept_copies.finish(data, name, "host", "origin")
+    replica_records.finish(data, name, "host", "origin")
 
 
 def complete_move(data: Path) -> None:
-    volume_procedures.put_move_in_place(*open_folder(data), start_generation("first"), "next", "ticket", DATE)
+    procedures.put_move_in_place(*open_folder(data), start_generation("first"), "next", "ticket", DATE)
 
 
 # --- power loss ---------------------------------------------------------------------------------------------------------
@@ -170,10 +171,10 @@ def test_promoted_replica_survives_power_loss(loop_disk: LoopDisk, tmp_path: Pat
     (data / "stale").write_text("stale")
     replicate(sender, data, "first")
     storage, volume = open_folder(data)
-    volume_procedures.use_replicas(storage, [volume], "first", DATE, ["next"])
+    procedures.use_replicas(storage, [volume], "first", DATE, ["next"])
     loop_disk.lose_power()
     assert snapshot(data) == snapshot(sender.root)
-    (mounted,) = [one for one in volume_procedures.scan(storage, volumes=[volume]) if one.is_mounted_path]
+    (mounted,) = [one for one in procedures.scan(storage, volumes=[volume]) if one.is_mounted_path]
     assert (mounted.marker.role, mounted.marker.successor) == (DirectoryRole.INCOMING, "next")
     assert (loop_disk.path / f"{volume}.lost-{DATE}/_data/stale").read_text() == "stale"
 
@@ -181,7 +182,7 @@ def test_promoted_replica_survives_power_loss(loop_disk: LoopDisk, tmp_path: Pat
 def test_quarantined_data_survives_power_loss(loop_disk: LoopDisk) -> None:
     data = make_tree(make_volume(loop_disk))
     expected = snapshot(data)
-    name = volume_procedures.set_aside(*open_folder(data), f"volume.lost-{DATE}")
+    name = procedures.set_aside(*open_folder(data), f"volume.lost-{DATE}")
     loop_disk.lose_power()
     assert snapshot(loop_disk.path / name / "_data") == expected and not any(data.iterdir())
 

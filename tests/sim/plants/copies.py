@@ -11,14 +11,14 @@ from attrs import evolve
 from swarm.actors.agent.leases import LeaseKeeper
 from swarm.actors.volumes import node_volumes
 from swarm.plan.nodes.leases import Leases
-from swarm.plan.progress import foresight
 from swarm.plan.requests import volumes as volume_requests
-from swarm.plan.services import automatic_failover
+from swarm.plan.services import volume_failover
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.volumes import failover, reconcile
 from swarm.plan.volumes.replication_planner import CopiesPlanner
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.kept_copies import PauseTooLong
+from swarm.plan.what_if import predict
+from swarm.ports.volumes import procedures
+from swarm.ports.volumes.replica_records import PauseTooLong
 from swarm.transfer.messages import FailureKind
 from swarm.transfer.volumes import execution
 from swarm.transfer.volumes.pauses import ContainerPauses
@@ -97,12 +97,12 @@ def replaced_data_is_deleted() -> list[Patch]:
 
 def drill_misses_a_failover() -> list[Patch]:
     """The forecast on which a drill relies lacks the planner of failovers."""
-    return [(foresight, "PLANNERS", tuple([one for one in foresight.PLANNERS if one is not CopiesPlanner]))]
+    return [(predict, "PLANNERS", tuple([one for one in predict.PLANNERS if one is not CopiesPlanner]))]
 
 
 def rollback_removes_at_most_one() -> list[Patch]:
     """A rollback or an update takes `--at-most-one` away while `--on-loss copy` stays."""
-    return everywhere(automatic_failover.find_newly_unprotected_volume, lambda *_: None)
+    return everywhere(volume_failover.find_newly_unprotected_volume, lambda *_: None)
 
 
 def replica_outlives_its_rule() -> list[Patch]:

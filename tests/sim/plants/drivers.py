@@ -8,21 +8,21 @@ from typing import Any, Final
 
 import trio
 
-import swarm.actors.agent.tasks.driver_calls as calls
-import swarm.plan.drivers.requests as requests
-import swarm.plan.drivers.steps as steps
-import swarm.plan.schedule.by_volume as placing
+import swarm.actors.agent.tasks.csi_calls as calls
+import swarm.plan.scheduler.by_volume as placing
+import swarm.plan.volumes.csi.requests as requests
+import swarm.plan.volumes.csi.steps as steps
 from swarm.model.specs import ContainerSpec, DriverVolumeSpec, Mount, RestartPolicy, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, MountType, TaskState
-from swarm.plan.drivers.steps import CALL_S
+from swarm.plan.volumes.csi.steps import CALL_S
 from swarm.testing.executor import Script
 from swarm.testing.faults import FAULTS, draw_faults, heal
 from swarm.testing.sim.images import EngineHooks, sharing_images
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.driver_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume
 from tests.sim.csi_storage import DRIVER, StorageSystem
-from tests.sim.plots import change, change_node
+from tests.sim.scenario_helpers import change, change_node
 
 Patch = tuple[Any, Any, Any]
 SAME_MACHINES: Final = ("crash", "restart", "pause", "partition", "isolate", "one-way", "clog", "cut")

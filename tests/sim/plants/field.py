@@ -8,7 +8,7 @@ from attrs import evolve
 
 import swarm.plan.progress.progress as progress
 import swarm.plan.progress.serving as serving
-import swarm.plan.schedule.enforce as enforce
+import swarm.plan.scheduler.enforce as enforce
 import swarm.plan.services.repair as repair
 from swarm.actors.agent.tasks.tasks import KnownTask
 from swarm.actors.raft.clients import RaftClients

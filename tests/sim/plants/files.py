@@ -17,8 +17,8 @@ from swarm.model.changes import Delete, Kind
 from swarm.model.objects import NEW_STATUS, Service
 from swarm.model.specs import FileUse, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
-from swarm.model.store.judge import Judge
 from swarm.model.store.secret_table import FileTable
+from swarm.model.store.validator import Judge
 from swarm.testing.executor import Script
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService

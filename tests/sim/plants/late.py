@@ -26,7 +26,7 @@ from swarm.testing.executor import Script
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.dispatcher import Assignments
-from tests.sim.plots import change
+from tests.sim.scenario_helpers import change
 
 Patch = tuple[Any, Any, Any]
 SCOPE_ENDS_S = 30.0

@@ -16,7 +16,7 @@ from swarm.testing.executor import Script
 from swarm.testing.faults import anyone, heal
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.plots import change, change_node, spec_of
+from tests.sim.scenario_helpers import change, change_node, spec_of
 
 Patch = tuple[Any, Any, Any]
 CASES: Final = 12

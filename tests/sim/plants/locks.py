@@ -12,7 +12,7 @@ from swarm.model.states import Role
 from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.storage.vault import Vault
 from swarm.testing.world import World
-from tests.sim.plots import begun, change_node
+from tests.sim.scenario_helpers import begun, change_node
 from tests.sim.storm.locking import rotate, set_autolock
 
 Patch = tuple[Any, Any, Any]

@@ -8,12 +8,12 @@ from attrs import evolve
 
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.states import PublishMode
-from swarm.plan.mesh import content
-from swarm.plan.mesh.directory import MeshDirectory
+from swarm.plan.published_ports import elements
+from swarm.plan.published_ports.directory import MeshDirectory
 from swarm.testing.sim.containers import simulated_containers
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.plots import change, spec_of
+from tests.sim.scenario_helpers import change, spec_of
 
 Patch = tuple[Any, Any, Any]
 
@@ -31,7 +31,7 @@ def stopped_task_keeps_its_port() -> list[Patch]:
 
 def packet_tables_keep_old_places() -> list[Patch]:
     """A node that has fewer tasks than before goes on leading to as many."""
-    return [(content, "chain", lambda kind, count: f"goto {kind}-{max(count, 4)}")]
+    return [(elements, "chain", lambda kind, count: f"goto {kind}-{max(count, 4)}")]
 
 
 PLANTS = (stopped_task_keeps_its_port, packet_tables_keep_old_places)

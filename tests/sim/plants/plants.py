@@ -20,23 +20,23 @@ from attrs import evolve
 from tests.sim.elections import elections, worst_moments
 from tests.sim.intruder import admits_anybody, believes_whoever_forwards, intruder
 from tests.sim.plants import (
-    companions,
     copies,
     drivers,
+    exec_processes,
     field,
     files,
     images,
     late,
     leases,
     locks,
-    lost,
+    log_loss,
     mesh,
-    places,
-    programs,
+    placement,
     raft,
     rebalancing,
     roots,
     scaling,
+    sidecars,
     state,
     tasks,
     tunnels,
@@ -58,10 +58,10 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
     function.__name__.replace("_", "-"): function
     for function in (
         *raft.PLANTS, *tasks.PLANTS, admits_anybody, believes_whoever_forwards, *files.PLANTS, *late.PLANTS,
-        *places.PLANTS, *state.PLANTS, *field.PLANTS, *lost.PLANTS, *mesh.PLANTS, *roots.PLANTS, *locks.PLANTS,
+        *placement.PLANTS, *state.PLANTS, *field.PLANTS, *log_loss.PLANTS, *mesh.PLANTS, *roots.PLANTS, *locks.PLANTS,
         *tunnels.PLANTS, *scaling.PLANTS, *leases.PLANTS, *leases.WHILE_CUT_OFF, *rebalancing.PLANTS, *images.PLANTS,
-        *volume_plants.PLANTS, *copies.PLANTS, *companions.PLANTS, *drivers.PLANTS,
-        *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *programs.PLANTS,
+        *volume_plants.PLANTS, *copies.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
+        *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS,
     )
 }  # fmt: skip
 
@@ -72,9 +72,11 @@ STORIES = {
     "files-not-fetched-again": files.powerless,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in images.PLANTS), images.pruned_in_trouble),
     **dict.fromkeys(("restart-history-lost", "restarted-without-delay"), late.exhausted),
-    **dict.fromkeys(("lost-tail-not-noticed", "lossy-member-votes", "comes-back-without-asking-all"), lost.lost_tail),
-    "leader-is-not-believed": lost.set_back,
-    "starts-without-asking-all": lost.all_start,
+    **dict.fromkeys(
+        ("lost-tail-not-noticed", "lossy-member-votes", "comes-back-without-asking-all"), log_loss.lost_tail
+    ),
+    "leader-is-not-believed": log_loss.set_back,
+    "starts-without-asking-all": log_loss.all_start,
     "way-back-forgotten": late.scaled_in_trouble,
     **dict.fromkeys(("stopped-task-keeps-its-port", "packet-tables-keep-old-places"), mesh.scaled_while_published),
     **dict.fromkeys(("old-key-withdrawn-early", "tunnels-end-with-a-restart"), tunnels.keys_are_replaced),
@@ -93,11 +95,11 @@ STORIES = {
         ),
         locks.locked,
     ),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in companions.PLANTS), companions.behind_a_vpn),
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in sidecars.PLANTS), sidecars.behind_a_vpn),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in drivers.PLANTS), drivers.one_disk),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in programs.PLANTS), programs.entered),
-    "done-is-run-again": places.drained,
-    "limit-per-node-ignored": places.crowded,
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.entered),
+    "done-is-run-again": placement.drained,
+    "limit-per-node-ignored": placement.crowded,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in rebalancing.PLANTS), rebalancing.joined_late),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in leases.PLANTS), leases.never_twice),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in leases.WHILE_CUT_OFF), leases.prepared_while_cut_off),

@@ -14,8 +14,8 @@ import swarm.actors.store.snapshots as store_snapshots
 import swarm.actors.store.store as store_actor
 import swarm.model.store.store as model_store
 from swarm.model.states import TaskState
-from swarm.model.store.judge import Judge
 from swarm.model.store.task_changes import advanced
+from swarm.model.store.validator import Judge
 from swarm.raft import core, log
 from swarm.raft.messages import Heartbeat, Vote, VoteReply
 from swarm.raft.ready import RaftRole

@@ -15,7 +15,7 @@ from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.rebalance import BeginMove
-from tests.sim.plots import leader_of, manager_of, spec_of
+from tests.sim.scenario_helpers import leader_of, manager_of, spec_of
 
 Patch = tuple[Any, Any, Any]
 REPLICAS: Final = 8

@@ -8,7 +8,7 @@ import trio
 from attrs import evolve
 from cryptography.hazmat.primitives.serialization import Encoding
 
-import swarm.plan.nodes.root as root
+import swarm.plan.nodes.root_rotation as root
 import swarm.wire.signer as signer
 from swarm.ca.certificates import KEY_RANDOM_BYTES, load_certificates, make_request, new_key
 from swarm.model.ids import Instant

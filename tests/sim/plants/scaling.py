@@ -13,7 +13,7 @@ from swarm.model.specs import Autoscale, Measure, Replicated, ScaleMetric
 from swarm.plan import autoscale, usage
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.plots import leader_of, spec_of
+from tests.sim.scenario_helpers import leader_of, spec_of
 
 Patch = tuple[Any, Any, Any]
 ANSWERED_S = 20.0

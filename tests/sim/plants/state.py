@@ -24,7 +24,7 @@ from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, RemoveService
 from swarm.wire.mux.mux import Mux
 from swarm.wire.mux.state import MuxState
-from tests.sim.plots import leader_of, manager_of, spec_of, until_done
+from tests.sim.scenario_helpers import leader_of, manager_of, spec_of, until_done
 
 Patch = tuple[Any, Any, Any]
 SLOW_S = 2.0

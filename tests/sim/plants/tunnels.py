@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from swarm.actors.node import every_node
+from swarm.actors.node import actor_table
 from swarm.actors.tunnel import keys
 from swarm.actors.tunnel.messages import Underlay
 from swarm.model.objects import Network
@@ -28,7 +28,7 @@ def old_key_withdrawn_early() -> list[Patch]:
 
 def tunnels_end_with_a_restart() -> list[Patch]:
     """A new daemon removes the tunnels that no subsystem has asked for yet."""
-    return [(every_node, "Underlay", lambda *, is_complete: Underlay())]
+    return [(actor_table, "Underlay", lambda *, is_complete: Underlay())]
 
 
 EVERYWHERE = Network("backend", 1, "10.64.0.0/16", is_attachable=True)

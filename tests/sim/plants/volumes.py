@@ -12,16 +12,17 @@ from typing import Any
 from attrs import evolve
 
 from swarm.actors.volumes import node_volumes
-from swarm.model import mounts
 from swarm.model.ids import NEVER
 from swarm.model.specs import EXTERNAL
-from swarm.model.volume_markers import DirectoryRole
+from swarm.model.volumes import mounts
+from swarm.model.volumes.markers import DirectoryRole
 from swarm.plan import restore
 from swarm.plan.requests import volume_directories
-from swarm.plan.schedule import by_volume
+from swarm.plan.scheduler import by_volume
 from swarm.plan.services import jobs, slots
 from swarm.plan.volumes import (
     admission,
+    consumers,
     directories,
     local_state,
     migration,
@@ -30,10 +31,9 @@ from swarm.plan.volumes import (
     readiness,
     reconcile,
     targets,
-    users,
 )
 from swarm.plan.volumes import restore as volume_restore
-from swarm.ports.storage import volume_procedures as procedures
+from swarm.ports.volumes import procedures
 
 Patch = tuple[Any, Any, Any]
 
@@ -194,7 +194,7 @@ def drain_leaves_idle_volumes() -> list[Patch]:
     find = migration.find_drain_moves
 
     def find_drain_moves(view: Any, aside: Any = ()) -> Any:
-        return [move for move in find(view, aside) if any(users.wanted_tasks(view, it.name) for it in move.volumes)]
+        return [move for move in find(view, aside) if any(consumers.wanted_tasks(view, it.name) for it in move.volumes)]
 
     return everywhere(find, find_drain_moves)
 

@@ -8,12 +8,12 @@ from typing import Any
 import trio
 from attrs import evolve
 
-import swarm.plan.order.waits as waits
-import swarm.plan.runs.planner as runs
+import swarm.plan.cron.planner as runs
+import swarm.plan.start_order.waits as waits
 from swarm.executors.base import Exit, Workload
+from swarm.model.cron.runs import RunState
 from swarm.model.events import Event
 from swarm.model.objects import NEVER, Service, Task
-from swarm.model.runs import RunState
 from swarm.model.specs import (
     Dependency,
     HealthCheck,
@@ -27,13 +27,13 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import TaskState
+from swarm.plan.cron import history
 from swarm.plan.nodes import assignments
-from swarm.plan.order.planner import OrderPlanner
-from swarm.plan.runs import history
+from swarm.plan.start_order.planner import OrderPlanner
 from swarm.testing.executor import Script
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, GetService, UpdateService
-from tests.sim.plots import leader_of, manager_of, until_done
+from tests.sim.scenario_helpers import leader_of, manager_of, until_done
 
 Patch = tuple[Any, Any, Any]
 TOLD_S = 2.0

@@ -11,7 +11,7 @@ from swarm.testing.faults import manager, remove
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetCluster, UpdateClusterSettings
 from swarm.wire.messages.locks import GetUnlockKey
-from tests.sim.plots import until_done
+from tests.sim.scenario_helpers import until_done
 
 STORIES = 4
 """In one random story of so many, managers are locked at times."""

@@ -14,8 +14,8 @@ from swarm.model.objects import Service
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.store.store import Store
 from swarm.plan import reap
-from swarm.plan.schedule import enforce
-from swarm.plan.schedule.memory import SchedulerMemory
+from swarm.plan.scheduler import enforce
+from swarm.plan.scheduler.memory import SchedulerMemory
 from swarm.plan.services.orchestrator import Orchestrator
 
 COMMAND: Final = "poison"

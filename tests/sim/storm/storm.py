@@ -40,7 +40,7 @@ from swarm.model.specs import (
 from swarm.model.states import Availability, FailureAction, NodeState, Role, UpdateOrder
 from swarm.plan.nodes.liveness import period_for
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.testing.checks.declared import service_problem
+from swarm.testing.checks.convergence import service_problem
 from swarm.testing.executor import Script
 from swarm.testing.faults import FAULTS, draw_faults, heal, manager, remove
 from swarm.testing.sim.machine import SimMachine
@@ -56,7 +56,7 @@ from swarm.wire.messages.control import (
     UpdateService,
     WatchService,
 )
-from tests.sim.plots import until_done
+from tests.sim.scenario_helpers import until_done
 from tests.sim.storm import limits, locking, poison
 from tests.sim.storm.disasters import founded_anew, restored, take_backup
 from tests.sim.storm.features.base import Action, NothingToPickError, Story

@@ -16,7 +16,7 @@ from trio.testing import MockClock
 
 from swarm.http.server import Server
 from swarm.ports.entropy import SeededEntropy
-from swarm.ports.storage.blobs import SPARE_BYTES, Blob, Blobs, NoRoom
+from swarm.ports.storage.image_blobs import SPARE_BYTES, Blob, Blobs, NoRoom
 from swarm.transfer.images import blob_exchange as peers
 from swarm.transfer.images.blob_exchange import BlobExchange, BlobSources, HoldersUnreachable
 

@@ -19,7 +19,7 @@ from swarm.http.server import Server
 from swarm.model.image import with_tag
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SeededEntropy
-from swarm.ports.storage.blobs import BlobBroken, Blobs
+from swarm.ports.storage.image_blobs import BlobBroken, Blobs
 from swarm.transfer import messages as transfer
 from swarm.transfer.engine import LocalEngine, LoopbackLogin
 from swarm.transfer.images.blob_exchange import BlobExchange

@@ -18,7 +18,7 @@ from swarm.http.client import fetch, read
 from swarm.http.server import Server
 from swarm.http.values import Response, header
 from swarm.ports.entropy import SeededEntropy
-from swarm.ports.storage.blobs import ABANDONED_S, Blob, Blobs
+from swarm.ports.storage.image_blobs import ABANDONED_S, Blob, Blobs
 from swarm.transfer.engine import LoopbackLogin
 from swarm.transfer.images.registry import UPLOADS_MAX, LoopbackRegistry
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarm.http.values import HttpRequest
-from swarm.ports.storage import tree_room
+from swarm.ports.volumes import free_space
 from swarm.transfer.messages import Done
 from tests.transfer.outcomes import expect_failure, is_failure
 from tests.transfer.volumes import test_migration as moves
@@ -30,7 +30,7 @@ class Disk:
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.folder, self.size_bytes, self._mounts = folder / "there", 2 * MIB, folder / "mountinfo"
         self.be("ext4")
-        monkeypatch.setattr(tree_room, "MOUNTS", self._mounts)
+        monkeypatch.setattr(free_space, "MOUNTS", self._mounts)
         monkeypatch.setattr(os, "statvfs", self._statvfs)
 
     def be(self, kind: str) -> None:

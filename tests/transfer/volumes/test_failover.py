@@ -8,8 +8,8 @@ from typing import cast
 
 import pytest
 
-from swarm.ports.storage import kept_copies
-from swarm.ports.storage.tree_files import link_tree
+from swarm.ports.volumes import replica_records
+from swarm.ports.volumes.tree_files import link_tree
 from swarm.transfer import messages as transfer
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import Done, Failure, FailureKind
@@ -78,7 +78,7 @@ async def test_other_copies_share_no_files_with_the_volume_afterwards(node: Node
 async def test_what_a_move_has_begun_to_replace_is_the_copy_no_longer(node: Node) -> None:
     """The lost node came back before the managers heard that the copy was in place, and is lost again during a move."""
     assert await node.use("data") == Done()
-    kept_copies.let_replace(node.folder / "data/_data")
+    replica_records.let_replace(node.folder / "data/_data")
     node.write("data/_data/table", "half")
     assert "not there any more" in expect_failure(await node.use("data")).text
 

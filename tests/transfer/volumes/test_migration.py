@@ -16,7 +16,7 @@ import trio.testing
 from trio.testing import MockClock
 
 from swarm.http.server import Server
-from swarm.model.volume_markers import (
+from swarm.model.volumes.markers import (
     DirectoryRole,
     Marker,
     Promotion,
@@ -24,11 +24,10 @@ from swarm.model.volume_markers import (
     continue_generation,
     start_generation,
 )
-from swarm.ports.storage import kept_copies
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.tree_copy import Sender
-from swarm.ports.storage.tree_receiver import Receiver
-from swarm.ports.storage.volume_disk import open_folder
+from swarm.ports.volumes import procedures, replica_records
+from swarm.ports.volumes.disk import open_folder
+from swarm.ports.volumes.tree_copy import Sender
+from swarm.ports.volumes.tree_receiver import Receiver
 from swarm.transfer import messages as transfer
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import Done, Failure, FailureKind
@@ -250,7 +249,7 @@ async def leave_old_data(them: Pair) -> Path:
     """The target has data that have moved away earlier."""
     place = Path(await them.there.ensure_volume_path("data"))
     (place / "old").write_bytes(b"old")
-    kept_copies.let_replace(place)
+    replica_records.let_replace(place)
     return place
 
 
@@ -345,7 +344,7 @@ async def test_data_that_were_written_after_they_had_left_are_not_replaced(writt
     async with pair(tmp_path) as them:
         place = await leave_old_data(them)
         os.utime(place / "old", (2**32, 2**32))  # a time of the future is no write
-        kept_copies.let_replace(place)
+        replica_records.let_replace(place)
         assert await them.take() == Done()
         (place / "folder").mkdir()
         (place / written).write_bytes(b"only here")

@@ -16,15 +16,15 @@ import trio.testing
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.http.server import Server
-from swarm.model.volume_markers import (
+from swarm.model.volumes.markers import (
     Promotion,
     PromotionSource,
     start_generation,
 )
-from swarm.ports.storage import volume_procedures as procedures
-from swarm.ports.storage.kept_copies import note_paused
-from swarm.ports.storage.tree_copy import CopyBroken
-from swarm.ports.storage.volume_disk import open_folder
+from swarm.ports.volumes import procedures
+from swarm.ports.volumes.disk import open_folder
+from swarm.ports.volumes.replica_records import note_paused
+from swarm.ports.volumes.tree_copy import CopyBroken
 from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
 from swarm.transfer.engine import LocalEngine
@@ -189,7 +189,7 @@ async def test_a_container_that_comes_or_goes_spoils_the_copy(
 ) -> None:
     async with pair(tmp_path) as them:
         await them.copy("m1")
-        original = module.kept_copies.hold
+        original = module.replica_records.hold
 
         def hold(*arguments: Any) -> Any:
             if what == "starts":
@@ -198,7 +198,7 @@ async def test_a_container_that_comes_or_goes_spoils_the_copy(
                 them.here.paused.clear()  # an engine lets a container go on that is told to stop
             return original(*arguments)
 
-        monkeypatch.setattr(module.kept_copies, "hold", hold)
+        monkeypatch.setattr(module.replica_records, "hold", hold)
         found = await them.copy("m2", "m1")
         assert found == Failure(FailureKind.TEMPORARY, "a container started or stopped during the snapshot")
         assert not them.here.paused and [*them.kept()] == ["_copy-m1", "_data", "_part"]
@@ -255,7 +255,7 @@ async def test_a_volume_that_was_deleted_replaces_no_copy(
 ) -> None:
     async with pair(tmp_path) as them:
         await them.copy("m1")
-        original = module.kept_copies.hold
+        original = module.replica_records.hold
 
         def hold(*arguments: Any) -> Any:
             (tmp_path / "here/data/_data/table").unlink()
@@ -266,7 +266,7 @@ async def test_a_volume_that_was_deleted_replaces_no_copy(
         if when == "before the copy":
             shutil.rmtree(tmp_path / "here/data")
         else:
-            monkeypatch.setattr(module.kept_copies, "hold", hold)
+            monkeypatch.setattr(module.replica_records, "hold", hold)
         error = expect_failure(await them.copy("m2", "m1")).text
         assert "volume data is not on its node" in error and "swarm node fence" in error
         assert not (tmp_path / "here/data").exists() and not them.here.paused
@@ -369,7 +369,7 @@ async def test_oldest_replica_is_deleted_early_only_for_lack_of_space(
 async def test_adopted_volume_is_replicated_on_top_of_its_unmarked_replica(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarm.ports.storage.tree_copy.YOUNG_NS", -(10**9))  # or files just written are read again
+    monkeypatch.setattr("swarm.ports.volumes.tree_copy.YOUNG_NS", -(10**9))  # or files just written are read again
     async with pair(tmp_path) as them:
         await them.copy("m1")
         generation = start_generation("one")

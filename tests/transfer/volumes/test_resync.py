@@ -14,15 +14,15 @@ from typing import Any, cast
 import pytest
 from attrs import evolve
 
-from swarm.ports.storage import tree_copy, tree_manifest
-from swarm.ports.storage.tree_copy import BLOCK_BYTES
-from swarm.ports.storage.tree_receiver import Receiver
-from swarm.ports.storage.tree_room import Room, room_of
+from swarm.ports.volumes import tree_copy, tree_manifest
+from swarm.ports.volumes.free_space import Room, room_of
+from swarm.ports.volumes.tree_copy import BLOCK_BYTES
+from swarm.ports.volumes.tree_receiver import Receiver
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.volumes import passes
 from swarm.transfer.volumes import replication as copy_data
 from swarm.transfer.volumes.replication import VolumeReplication
-from tests.ports.storage.test_tree_manifest import inspect
+from tests.ports.volumes.test_tree_manifest import inspect
 from tests.transfer.outcomes import expect_failure, is_failure
 from tests.transfer.volumes.test_replication import Pair, pair
 
@@ -171,7 +171,7 @@ async def test_room_check_counts_the_base_and_refuses_what_cannot_fit(
 
     async with restarted(tmp_path, received) as nodes:
         monkeypatch.setattr(copy_data, "room_of", measure_small_disk)
-        monkeypatch.setattr("swarm.ports.storage.tree_room._is_plain", lambda folder: True)
+        monkeypatch.setattr("swarm.ports.volumes.free_space._is_plain", lambda folder: True)
         nodes.write("data/_data/new", os.urandom(2 * FILE_BYTES))
         assert "not enough disk space" in expect_failure(await nodes.copy("m2", "m1")).text
         (tmp_path / "here/data/_data/new").unlink()

@@ -6,14 +6,14 @@ import pytest
 
 import swarm.wire.messages.all  # noqa: F401  # declares every message
 from swarm.ca.identity import PeerRole
-from swarm.executors.programs import Copy, Program
+from swarm.executors.exec import Copy, Program
 from swarm.model.audit import AuditRecord, sanitize_record
 from swarm.model.ids import Instant
 from swarm.model.states import FileKind, Role
 from swarm.wire.codec import declaration
 from swarm.wire.messages.control import GetToken, TakeBackup
+from swarm.wire.messages.exec import EngineConnection, FindFile, RunProgram
 from swarm.wire.messages.locks import GetUnlockKey
-from swarm.wire.messages.programs import EngineConnection, FindFile, RunProgram
 from swarm.wire.messages.secrets import UpdateFile
 from swarm.wire.registry import declared
 from swarm.wire.routing.audit_rules import AUDITED, DENIALS_ONLY, INTERNAL, Timing, describe_exec, describe_request

@@ -19,8 +19,8 @@ import trio
 
 from swarm.actors.agent.session import SessionUp
 from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
-from swarm.executors.abilities import Stray
 from swarm.executors.base import Executor, ExecutorError
+from swarm.executors.capabilities import Stray
 from swarm.executors.guarded import GuardedExecutor
 from swarm.model.ids import TaskId
 from swarm.runtime import ErrorCode, SwarmError

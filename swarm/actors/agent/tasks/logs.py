@@ -16,7 +16,7 @@ from attrs import frozen
 
 from swarm.executors.base import Executor, ExecutorError, LineEnd, LogOptions, Stream, Workload
 from swarm.executors.guarded import failure_of
-from swarm.executors.time_order import Source, TimeOrder
+from swarm.executors.log_merge import Source, TimeOrder
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.runtime import ErrorCode, Sink, SwarmError
 from swarm.wire.log_lines import with_text

@@ -10,22 +10,22 @@ import trio
 from attrs import evolve
 
 from swarm.actors.agent.session import SessionUp
-from swarm.actors.mesh.mesh import Mesh
-from swarm.actors.mesh.messages import CatchUp, LeaveMesh, PortsAssigned
 from swarm.actors.networks.balancer import BalancerActor
 from swarm.actors.networks.messages import JoinNetworks, LeaveNetworks, NameServer, NetworksAssigned, SettleNetworks
 from swarm.actors.networks.networks import NetworksActor
 from swarm.actors.pollers import Pollers
+from swarm.actors.published_ports.mesh import Mesh
+from swarm.actors.published_ports.messages import CatchUp, LeaveMesh, PortsAssigned
 from swarm.actors.tunnel.messages import Underlay
-from swarm.executors.abilities import Balancing, Networking
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
+from swarm.executors.capabilities import Balancing, Networking
 from swarm.model.ids import NodeId, TaskId
-from swarm.plan.mesh.entries import MeshTable
 from swarm.plan.networks.names import NameTable
-from swarm.plan.networks.roll import gathering_s
+from swarm.plan.networks.versioned_table import gathering_s
+from swarm.plan.published_ports.entries import MeshTable
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import AddressOf
-from swarm.ports.packets.data_plane import DataPlane
+from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.task_store import TaskStore
 from swarm.runtime import ErrorCode, Ref, Request, Scope, SwarmError
 from swarm.wire.messages.dispatcher import Assignments, AwaitDeparture, ConfirmNetworks

@@ -12,12 +12,12 @@ from typing import TypeAlias
 import trio
 from attrs import frozen
 
+from swarm.actors.agent.tasks.csi_mounts import VolumeKeeper
 from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
 from swarm.actors.agent.tasks.leftovers import StrayKeeper
 from swarm.actors.agent.tasks.logs import Readers
-from swarm.actors.agent.tasks.mounted_volumes import VolumeKeeper
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
-from swarm.actors.agent.tasks.start_gate import StartGate
+from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.executors.base import (
     Controller,
     Executor,
@@ -30,9 +30,9 @@ from swarm.executors.base import (
 )
 from swarm.executors.guarded import end
 from swarm.model.ids import Instant
-from swarm.model.mounts import driver_volumes
 from swarm.model.objects import TaskStatus
-from swarm.model.published import mesh_ports
+from swarm.model.published_ports import mesh_ports
+from swarm.model.volumes.mounts import driver_volumes
 from swarm.plan.nodes.task_step import TaskOperation, TaskStep, ended, failed, moved, started, stopped
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy

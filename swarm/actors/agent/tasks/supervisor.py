@@ -18,16 +18,16 @@ from attrs import define, frozen
 
 from swarm.actors.agent.reporter import StatusChanged
 from swarm.actors.agent.tasks.operations import MAY_RUN, Outcome, TaskOperations, TaskPorts, status_after
-from swarm.actors.agent.tasks.start_gate import NotAdmitted
+from swarm.actors.agent.tasks.volume_gate import NotAdmitted
+from swarm.backoff import growing_pause_s
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.model.ids import TaskId
 from swarm.model.labels import stop_delay_s
 from swarm.model.objects import TaskStatus
-from swarm.model.published import mesh_ports
+from swarm.model.published_ports import mesh_ports
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import TaskOperation, TaskStep, delayed, failed, moved, next_step, recovered
 from swarm.runtime import Actor, Message, Turn, on
-from swarm.runtime.backoff import growing_pause_s
 
 log = logging.getLogger("swarm.task")
 

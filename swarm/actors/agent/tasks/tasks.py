@@ -11,16 +11,16 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from attrs import define, evolve, field
 
 from swarm.actors.agent.reporter import ForgetTask, StatusChanged
-from swarm.actors.agent.tasks.mounted_volumes import Use
+from swarm.actors.agent.tasks.csi_mounts import Use
 from swarm.actors.agent.tasks.operations import TaskPorts
 from swarm.actors.agent.tasks.supervisor import LIVES_MAX, RemoveTask, SetDesired, TaskActor
 from swarm.executors.base import Workload
-from swarm.model.driver_volumes import owner_of
 from swarm.model.ids import TaskId
-from swarm.model.mounts import driver_volumes
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import ContainerSpec, ProcessSpec
 from swarm.model.states import TaskState
+from swarm.model.volumes.csi import owner_of
+from swarm.model.volumes.mounts import driver_volumes
 from swarm.plan.nodes.assignments import NodeSpecs
 from swarm.plan.nodes.task_step import failed
 from swarm.ports.storage.task_store import StoredTask, TaskStore

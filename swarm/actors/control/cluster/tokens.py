@@ -9,8 +9,8 @@ from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token, parse_token, secret_
 from swarm.model.changes import Group, Update
 from swarm.model.ids import Instant
 from swarm.model.limited_tokens import LimitedToken, valid_tokens
-from swarm.model.quote import quoted
 from swarm.model.store.view import StoreView
+from swarm.model.text.quote import quoted
 from swarm.plan.requests.lookup import the_cluster
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import on

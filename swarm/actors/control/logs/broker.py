@@ -21,9 +21,10 @@ from swarm.actors.control.requests import READ_TIMEOUT_S
 from swarm.actors.control.slices import in_slices
 from swarm.actors.control.views import task_view
 from swarm.actors.store.messages import ReadBarrier, WatchStore
-from swarm.executors import time_order
+from swarm.backoff import Backoff
+from swarm.executors import log_merge
 from swarm.executors.base import LineEnd, LogOptions, Stream
-from swarm.executors.time_order import Source, TimeOrder
+from swarm.executors.log_merge import Source, TimeOrder
 from swarm.model.changes import Kind
 from swarm.model.ids import SHORT_ID, Instant, NodeId, ServiceId, TaskId
 from swarm.model.labels import STACK_LABEL
@@ -34,7 +35,6 @@ from swarm.model.store.view import StoreView
 from swarm.plan.progress.progress import SLICE, tasks_in_slices
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.runtime.actor import Actor, on
-from swarm.runtime.backoff import Backoff
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Ref, Sink
 from swarm.runtime.turn import StreamTurn
@@ -45,7 +45,7 @@ LINES_WINDOW = 256
 """Lines that a node may send ahead of the subscriber."""
 WATCHED = WatchStore(frozenset({Kind.SERVICE, Kind.TASK}))
 WATCH_WINDOW = 256
-PATIENCE_S = 2.5 * time_order.PATIENCE_S
+PATIENCE_S = 2.5 * log_merge.PATIENCE_S
 """Longer than a node waits for the output of its own tasks."""
 RESUME_S = 1.0
 """First pause before a follower checks whether a lost node is back. It doubles up to `RESUME_S_MAX`."""

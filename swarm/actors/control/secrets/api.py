@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from swarm.actors.control.requests import OperatorsActor, Read
-from swarm.actors.unshown import shown
+from swarm.actors.render_fallback import shown
 from swarm.model.changes import Group
 from swarm.model.store.view import StoreView
 from swarm.plan.requests import secrets as secret_requests

@@ -17,14 +17,14 @@ from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
+from swarm.plan.formatting import listed
 from swarm.plan.progress.waits import step_under_way
 from swarm.plan.requests.published_ports import unserved
-from swarm.plan.scaled import steps_of
-from swarm.plan.schedule.explain import Explanation, NodeVerdict, explain, explain_spec
+from swarm.plan.scaling_revisions import steps_of
+from swarm.plan.scheduler.explain import Explanation, NodeVerdict, explain, explain_spec
 from swarm.plan.services.restart import due_text
 from swarm.plan.usage import Usages
 from swarm.plan.volumes.explain import loss_of
-from swarm.plan.wording import listed
 from swarm.wire.messages.control import ServiceWhy, SlotWhy, TaskView
 
 NODES_SHOWN = 20

@@ -11,8 +11,8 @@ import trio
 from swarm.actors.control.requests import READ_TIMEOUT_S, ending
 from swarm.actors.store.messages import ReadBarrier, WatchStore
 from swarm.model.store.view import StoreView
+from swarm.plan.cluster_events import KINDS, ClusterEvent
 from swarm.plan.journal import BEGINNING, Journal, Position, position_of
-from swarm.plan.narration import KINDS, ClusterEvent
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink

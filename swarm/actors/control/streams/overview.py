@@ -16,17 +16,17 @@ from swarm.actors.control.requests import READ_TIMEOUT_S
 from swarm.actors.control.streams.progress import PAUSE_SHARE, keep_following
 from swarm.actors.control.views import bare_service_view, listed_node_view, listed_task_view, service_view
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
+from swarm.actors.render_fallback import shown
 from swarm.actors.set_aside import SetAside
 from swarm.actors.store.messages import Committed, WatchStore
-from swarm.actors.unshown import shown
 from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
+from swarm.plan.cluster_events import KINDS
 from swarm.plan.journal import BEGINNING, Journal
-from swarm.plan.narration import KINDS
 from swarm.plan.progress.counts import FAILING_S, keeps_failing
 from swarm.plan.usage import EVERYTHING, Usages
 from swarm.ports.clock import Clock

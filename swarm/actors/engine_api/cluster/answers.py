@@ -12,11 +12,11 @@ from typing import Any, Generic, Protocol, TypeVar
 import trio
 from attrs import evolve
 
-from swarm.actors.unshown import shown
+from swarm.actors.render_fallback import shown
 from swarm.docker_api.sizes import SEPARATORS_MAX, has_too_many_values
 from swarm.http.values import BODY_BYTES_MAX, JSON_TYPE, Answer, Handler, HttpRequest, Refusal, Response
 from swarm.model.ids import Instant, Version
-from swarm.model.quote import brief
+from swarm.model.text.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 

@@ -8,19 +8,19 @@ from contextlib import aclosing
 
 import trio
 
-from swarm.actors.control.replies import filter_object
-from swarm.actors.control.reply_fields import is_visible_event
 from swarm.actors.control.streams.event_watch import new_events
+from swarm.actors.control.user_replies import filter_object
+from swarm.actors.control.user_reply_fields import is_visible_event
 from swarm.actors.engine_api.cluster.answers import read_time
-from swarm.actors.engine_api.cluster.cluster import ClusterClient
+from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.cluster.visible import VisibleView
 from swarm.docker_api.event_json import PAST_MAX, ApiEvent, api_events
 from swarm.docker_api.filters import Filters, read_any_filters
 from swarm.docker_api.service_json import compact
 from swarm.http.values import JSON_TYPE, Answer, HttpRequest, Response
 from swarm.model.ids import Instant
-from swarm.model.people import Person
-from swarm.plan.narration import ClusterEvent, Subject
+from swarm.model.users import Person
+from swarm.plan.cluster_events import ClusterEvent, Subject
 from swarm.runtime.errors import SwarmError
 
 

@@ -19,8 +19,8 @@ from swarm.http.routes import Route
 from swarm.http.values import Answer, HttpRequest, Refusal, Response
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Task
-from swarm.model.quote import brief
 from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.text.quote import brief
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.log_lines import AGAIN, Pieces, ShownLines
 from swarm.wire.messages.control import FollowLogs, LogItem

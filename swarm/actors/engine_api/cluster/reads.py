@@ -12,23 +12,23 @@ from typing import Any
 import trio
 
 from swarm.actors.engine_api.cluster.answers import KeptList, listed, switch, text_of
-from swarm.actors.engine_api.cluster.cluster import ClusterClient
+from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.cluster.visible import make_index
-from swarm.actors.unshown import shown
+from swarm.actors.render_fallback import shown
 from swarm.ca.identity import PeerRole
 from swarm.docker_api.cluster import cluster_json, tls_info
-from swarm.docker_api.directory import ObjectIndex, file_id, network_id, predefined
-from swarm.docker_api.fields.kinds import MODES
+from swarm.docker_api.fields.converters import MODES
 from swarm.docker_api.files import file_json
 from swarm.docker_api.filters import Filters, read_filters, state_filter
 from swarm.docker_api.network_json import OVERLAY, network_json, network_services, predefined_json
 from swarm.docker_api.node_json import ROLES, node_json
+from swarm.docker_api.object_index import ObjectIndex, file_id, network_id, predefined
 from swarm.docker_api.service_json import Texts, bare_service_json, compact, service_json
 from swarm.docker_api.tasks import task_name, task_text
 from swarm.http.routes import Route
 from swarm.http.values import Answer, HttpRequest, json_response
+from swarm.model.canonical_form import asks_the_same
 from swarm.model.objects import Network, Service, Task
-from swarm.model.spelling import asks_the_same
 from swarm.model.states import FileKind, Membership, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.requests.lookup import the_cluster

@@ -12,21 +12,21 @@ from collections.abc import Iterable
 
 from attrs import evolve
 
-from swarm.actors.control.replies import restore_hidden
+from swarm.actors.control.user_replies import restore_hidden
 from swarm.actors.engine_api.cluster.answers import read_version, with_body
 from swarm.actors.engine_api.cluster.reads import Handlers
 from swarm.actors.engine_api.cluster.visible import VisibleView
 from swarm.actors.engine_api.refusals import in_words_of_docker
-from swarm.docker_api.came import Came
-from swarm.docker_api.directory import ObjectIndex
 from swarm.docker_api.fields.service import BLANK, read_service
+from swarm.docker_api.json_field import Came
+from swarm.docker_api.object_index import ObjectIndex
 from swarm.http.routes import Route
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.model.ids import Version
 from swarm.model.objects import Service
-from swarm.model.quote import brief
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.store.view import StoreView
+from swarm.model.text.quote import brief
 from swarm.model.versions import ACCESS_CONTROL
 from swarm.plan.requests.transactions import older_managers
 from swarm.runtime.errors import ErrorCode, SwarmError

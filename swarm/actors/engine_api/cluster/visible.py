@@ -1,6 +1,6 @@
 """The cluster's state as a viewer or deployer sees it through Docker's API. Pure.
 
-Every object passes the allow-list of `control/reply_fields.py` when it is read from the view, before a handler can
+Every object passes the allow-list of `control/user_reply_fields.py` when it is read from the view, before a handler can
 render it, match it against a filter or quote it in an error. The handlers therefore need no rules of their own.
 """
 
@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import cast
 
-from swarm.actors.control.permissions import person_of
-from swarm.actors.control.replies import filter_object
-from swarm.actors.control.reply_fields import is_visible_file
+from swarm.actors.control.user_permissions import person_of
+from swarm.actors.control.user_replies import filter_object
+from swarm.actors.control.user_reply_fields import is_visible_file
 from swarm.ca.identity import Peer
-from swarm.docker_api.directory import ObjectIndex, file_id
+from swarm.docker_api.object_index import ObjectIndex, file_id
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task
-from swarm.model.people import Access, Person
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
+from swarm.model.users import Access, Person
 from swarm.plan.progress.counts import ServiceCounts, service_counts
 from swarm.runtime.errors import ErrorCode, SwarmError
 

@@ -9,25 +9,25 @@ import trio
 from attrs import evolve
 
 from swarm.actors.engine_api.cluster.answers import is_on, read_version, switch, with_body
-from swarm.actors.engine_api.cluster.cluster import NOT_A_MANAGER, ClusterClient
+from swarm.actors.engine_api.cluster.client import NOT_A_MANAGER, ClusterClient
 from swarm.actors.engine_api.cluster.reads import Handlers
 from swarm.actors.engine_api.refusals import NO_SWARM, in_words_of_docker
-from swarm.docker_api.came import Came
 from swarm.docker_api.cluster import SentRoot, read_root, read_settings
-from swarm.docker_api.directory import ObjectIndex, file_id, network_id
-from swarm.docker_api.entering import read_lone_manager
 from swarm.docker_api.files import read_file
 from swarm.docker_api.filters import read_filters, read_until
+from swarm.docker_api.init_join import read_lone_manager
+from swarm.docker_api.json_field import Came
 from swarm.docker_api.network_json import gateway_warnings, read_network
 from swarm.docker_api.node_json import read_node
+from swarm.docker_api.object_index import ObjectIndex, file_id, network_id
 from swarm.http.routes import Route
 from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, network_key
-from swarm.model.quote import brief
 from swarm.model.specs import ClusterSettings
 from swarm.model.states import FileKind, Role
+from swarm.model.text.quote import brief
 from swarm.plan.requests.lookup import the_cluster
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetToken, RemoveNode, UpdateClusterSettings, UpdateNode

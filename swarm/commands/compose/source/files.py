@@ -11,13 +11,13 @@ from posixpath import dirname, join
 
 from attrs import field, frozen
 
+from swarm.commands.common.input import why_unreadable
 from swarm.commands.compose.source.env_files import file_variables
 from swarm.commands.compose.source.merge import cleared, merged, settled
 from swarm.commands.compose.source.paths import Read, absolute, rooted
 from swarm.commands.compose.source.syntax import documents
 from swarm.commands.compose.source.text import ComposeError, Text, Value, place_of
 from swarm.commands.compose.source.variables import all_expanded
-from swarm.commands.reading import why_unreadable
 
 ENVIRONMENT_FILE = ".env"
 """Its place is beside the first Compose file; variables that are set where the command is typed win."""

@@ -16,17 +16,17 @@ from attrs import evolve, frozen
 from swarm.executors.docker.cluster_networks.config import tunnel_names
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import NetworkPlace, bridge_name
-from swarm.plan.mesh.addresses import Services, address_rules, content_of_services, without_address_rules
-from swarm.plan.mesh.content import Family, Map, transaction
-from swarm.plan.mesh.forgotten import ALL_DATAGRAMS, Target
+from swarm.plan.published_ports.addresses import Services, address_rules, content_of_services, without_address_rules
+from swarm.plan.published_ports.elements import Family, Map, transaction
+from swarm.plan.published_ports.stale_flows import ALL_DATAGRAMS, Target
 from swarm.ports import threads
 from swarm.ports.network.devices import Device
 from swarm.ports.network.links import Devices
 from swarm.ports.network.rule_tables import RuleTable, TableSize
 from swarm.ports.network.tools import LinkError
-from swarm.ports.packets.elements import change_elements
-from swarm.ports.packets.flow_guard import FlowGuard
-from swarm.ports.packets.flows import forget
+from swarm.ports.published_ports.elements import change_elements
+from swarm.ports.published_ports.flow_guard import FlowGuard
+from swarm.ports.published_ports.flows import forget
 
 
 @frozen

@@ -13,12 +13,12 @@ from typing import Any
 
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.config import LABEL_NODE_ID
-from swarm.model.addresses.mesh import TUNNEL_DEVICES
+from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.model.addresses.subnets import BRIDGE_PREFIX, RESOLVERS_MAX, NetworkPlace, bridge_name, overlap
 from swarm.model.addresses.tunnels import is_tunnel_address
 from swarm.model.ids import NodeId
 from swarm.model.objects import TaskAddress
-from swarm.plan.mesh.addresses import address_rules
+from swarm.plan.published_ports.addresses import address_rules
 from swarm.ports.network.devices import Device
 from swarm.ports.network.links import IpRoute, inet_rules
 from swarm.ports.network.rule_tables import RuleTable

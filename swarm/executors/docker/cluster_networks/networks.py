@@ -18,7 +18,6 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.docker.cluster_networks.admitted import AdmittedNetworks
 from swarm.executors.docker.cluster_networks.balancing import Balancer
 from swarm.executors.docker.cluster_networks.config import (
     LABEL_NETWORK_NUMBER,
@@ -40,10 +39,11 @@ from swarm.executors.docker.cluster_networks.config import (
     tunnel_names,
     tunnel_source,
 )
-from swarm.executors.docker.cluster_networks.guests import Guests
+from swarm.executors.docker.cluster_networks.firewall_exceptions import AdmittedNetworks
+from swarm.executors.docker.cluster_networks.standalone_containers import Guests
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.model.addresses import networks_ipv6
-from swarm.model.addresses.mesh import TUNNEL_DEVICES
+from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.model.addresses.subnets import RESOLVERS_MAX, NetworkPlace, bridge_name
 from swarm.model.ids import NodeId
 from swarm.plan.nodes.offers import ENGINE_ELSEWHERE, ENGINE_PODMAN, ENGINE_REMOTE
@@ -51,7 +51,7 @@ from swarm.ports.network.devices import Device
 from swarm.ports.network.links import ANY_MAC, Devices
 from swarm.ports.network.rule_tables import TableSize
 from swarm.ports.network.tools import LinkError, path_of
-from swarm.ports.packets.rule_news import RuleNews
+from swarm.ports.published_ports.table_watcher import RuleNews
 from swarm.ports.storage import disk
 
 KEEP_PERIOD_S = 5.0

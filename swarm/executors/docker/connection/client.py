@@ -2,7 +2,7 @@
 
 The SDK reads `~/.docker/config.json` whenever a client is created. One entry that it cannot parse, for any registry,
 would stop every call for every container, and a login renewed later would go unnoticed. So clients are created without
-that file, and logins are read when an image is pulled (`docker/logins.py`).
+that file, and logins are read when an image is pulled (`docker/registry_credentials.py`).
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ still needed for.
 
 SQLite runs in WAL mode with synchronous=FULL, which takes one flush per statement. The file is locked while it is open.
 Reading checks SQLite's own structure, the seal of each record (which is bound to its place), and that rows and entries
-have no gaps. `wal.py` tells a torn last write from damage before SQLite opens the file, and `end.py` knows how
+have no gaps. `wal.py` tells a torn last write from damage before SQLite opens the file, and `end_marker.py` knows how
 long the log was. This module never interprets an entry.
 """
 
@@ -17,7 +17,8 @@ from pathlib import Path
 from attrs import evolve
 
 from swarm.ports.storage.disk import boot_id, sync_directory
-from swarm.ports.storage.raft_log.end import LogEnd, LogEndFile, end_after
+from swarm.ports.storage.raft_log.end_marker import LogEnd, LogEndFile, end_after
+from swarm.ports.storage.raft_log.errors import damaged
 from swarm.ports.storage.raft_log.opening import (
     FORMAT_WITH_CHUNKS,
     check_format,
@@ -27,7 +28,6 @@ from swarm.ports.storage.raft_log.opening import (
     open_database,
 )
 from swarm.ports.storage.raft_log.records import SCHEMA, SealedRow, insert_rows, seal_row
-from swarm.ports.storage.raft_log.refusals import damaged
 from swarm.ports.storage.raft_log.rekey import seal_check, seal_rows
 from swarm.ports.storage.raft_log.rows import Rows, read_rows
 from swarm.ports.storage.raft_log.snapshot_files import SnapshotFiles

@@ -14,8 +14,8 @@ from __future__ import annotations
 import sqlite3
 from pathlib import Path
 
+from swarm.ports.storage.raft_log.errors import WAY_OUT, damaged
 from swarm.ports.storage.raft_log.records import SCHEMA, place_of
-from swarm.ports.storage.raft_log.refusals import WAY_OUT, damaged
 from swarm.ports.storage.raft_log.rekey import seal_check
 from swarm.ports.storage.raft_log.snapshot_files import SnapshotFiles
 from swarm.ports.storage.raft_log.store import LogDamaged

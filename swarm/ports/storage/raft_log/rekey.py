@@ -9,8 +9,8 @@ from __future__ import annotations
 import sqlite3
 from pathlib import Path
 
+from swarm.ports.storage.raft_log.errors import damaged
 from swarm.ports.storage.raft_log.records import place_of
-from swarm.ports.storage.raft_log.refusals import damaged
 from swarm.ports.storage.seal import SealBroken, Sealer
 from swarm.ports.storage.sqlite_files import Transaction
 

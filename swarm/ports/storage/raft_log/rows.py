@@ -14,8 +14,8 @@ from pathlib import Path
 
 from attrs import frozen
 
+from swarm.ports.storage.raft_log.errors import damaged
 from swarm.ports.storage.raft_log.records import BadRecord, place_of, unpack_record
-from swarm.ports.storage.raft_log.refusals import damaged
 from swarm.ports.storage.seal import SealBroken, Sealer
 from swarm.raft.messages import Entry, HardState, Index
 

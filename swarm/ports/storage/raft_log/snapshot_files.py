@@ -18,7 +18,7 @@ import msgpack
 from attrs import define, field
 
 from swarm.ports.storage.disk import sync_directory
-from swarm.ports.storage.raft_log.refusals import damaged
+from swarm.ports.storage.raft_log.errors import damaged
 from swarm.ports.storage.seal import SealBroken, Sealer
 from swarm.raft.codec import BadMessage, decode_meta, encode_meta
 from swarm.raft.messages import RaftSnapshot, SnapshotMeta

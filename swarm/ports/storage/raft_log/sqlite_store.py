@@ -17,11 +17,11 @@ import trio
 
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.raft_log.database import FILE_NAME, LogDatabase
-from swarm.ports.storage.raft_log.refusals import disk_refusal, refusal
+from swarm.ports.storage.raft_log.errors import disk_refusal, refusal
 from swarm.ports.storage.raft_log.snapshot_files import PIECE_CHUNKS, SnapshotFiles
 from swarm.ports.storage.raft_log.store import Gap, LogBatch, Recovered, WriteDone
 from swarm.ports.storage.seal import SALT_BYTES, Sealer
-from swarm.ports.worker import Worker
+from swarm.ports.worker_thread import Worker
 from swarm.raft.messages import Index, RaftSnapshot
 
 T = TypeVar("T")

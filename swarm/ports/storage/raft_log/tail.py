@@ -20,7 +20,7 @@ from pathlib import Path
 from attrs import evolve
 
 from swarm.ports.storage.disk import sync_directory
-from swarm.ports.storage.raft_log.end import LogEnd, LogEndFile
+from swarm.ports.storage.raft_log.end_marker import LogEnd, LogEndFile
 from swarm.ports.storage.raft_log.opening import FORMAT_WITH_TAIL, set_format
 from swarm.ports.storage.raft_log.records import SealedRow, insert_rows
 from swarm.ports.storage.raft_log.store import Gap

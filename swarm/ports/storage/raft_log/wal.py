@@ -8,7 +8,7 @@ SQLite does not accept is complete, and another frame of the same generation (wi
 
 Complete writes after an invalid one can have two causes. Either the invalid one is damaged, and the others were
 acknowledged. Or the disk refused a flush: SQLite then overwrites the refused transaction with the next one, and the end
-of a longer one remains behind it. The mark of `end.py` tells the two apart until the machine stops.
+of a longer one remains behind it. The mark of `end_marker.py` tells the two apart until the machine stops.
 
 Format: https://www.sqlite.org/fileformat2.html section 4 (a header of 32 bytes, then frames of 24 bytes and a page).
 """
@@ -24,8 +24,8 @@ from pathlib import Path
 
 from attrs import frozen
 
-from swarm.ports.storage.raft_log.end import LogEnd
-from swarm.ports.storage.raft_log.refusals import damaged
+from swarm.ports.storage.raft_log.end_marker import LogEnd
+from swarm.ports.storage.raft_log.errors import damaged
 from swarm.ports.storage.sqlite_files import READ_ERRORS
 
 HEADER_BYTES, FRAME_HEADER_BYTES = 32, 24

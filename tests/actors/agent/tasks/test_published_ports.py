@@ -12,9 +12,9 @@ from swarm.actors.agent.tasks.network_keepers import CATCH_UP_S_MAX
 from swarm.actors.agent.tasks.supervisor import FAREWELL_S
 from swarm.model.ids import NodeNumber, ServiceId
 from swarm.model.labels import STOP_DELAY_LABEL
-from swarm.plan.mesh.content import Map
-from swarm.plan.mesh.entries import Backend, MeshChange, PortMapping, Publisher
 from swarm.plan.networks.names import NetworkPeer
+from swarm.plan.published_ports.elements import Map
+from swarm.plan.published_ports.entries import Backend, MeshChange, PortMapping, Publisher
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 from tests.actors.agent.world import ME, Bench, S, Send, task
 

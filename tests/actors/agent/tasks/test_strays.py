@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from swarm.actors.agent.messages import GetAgentStatus
-from swarm.executors.abilities import Stray
+from swarm.executors.capabilities import Stray
 from swarm.model.changes import Create
 from swarm.model.ids import ClusterId, NodeId, TaskId, Version
 from swarm.model.objects import Cluster, Node
 from swarm.model.store.store import Store
-from swarm.plan.nodes.departure import is_gone
+from swarm.plan.nodes.removal import is_gone
 from swarm.runtime import ErrorCode, SwarmError, Turn, on
 from swarm.testing.executor import SimulatedExecutor
 from swarm.wire.messages.dispatcher import FindGoneNodes, ForeignNode, GoneNodes

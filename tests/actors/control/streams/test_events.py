@@ -10,8 +10,8 @@ from swarm.model.changes import Create
 from swarm.model.ids import Version
 from swarm.model.objects import Network
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
+from swarm.plan.cluster_events import ClusterEvent
 from swarm.plan.journal import Journal
-from swarm.plan.narration import ClusterEvent
 from swarm.runtime import open_scope
 from swarm.testing.doubles.local_store import LocalStoreActor, Replay
 from swarm.testing.sim.machine import SimClock

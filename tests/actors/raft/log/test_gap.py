@@ -8,7 +8,7 @@ import trio.testing
 
 from swarm.actors.raft.messages import TakePart
 from swarm.ports.storage.raft_log.store import Gap
-from swarm.raft.returning import Return
+from swarm.raft.recovery import Return
 from tests.actors.raft.world import open_cluster, propose_until_done
 
 

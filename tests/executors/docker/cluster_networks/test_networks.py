@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import trio
 
-from swarm.executors.abilities import Asker
 from swarm.executors.base import NETWORK_PLUGIN, ExecutorError, Running, TemporaryError, Workload
+from swarm.executors.capabilities import Asker
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.cluster_networks import networks
 from swarm.model.addresses.subnets import NetworkPlace, place_of

@@ -12,7 +12,6 @@ import pytest
 from attrs import evolve
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
-from swarm.executors.docker.cluster_networks.admitted import admissions, admissions_of
 from swarm.executors.docker.cluster_networks.config import (
     Fit,
     check_routes,
@@ -23,6 +22,7 @@ from swarm.executors.docker.cluster_networks.config import (
     resolver_text,
     tunnel_source,
 )
+from swarm.executors.docker.cluster_networks.firewall_exceptions import admissions, admissions_of
 from swarm.executors.docker.cluster_networks.networks import Networks
 from swarm.executors.docker.config import container_config
 from swarm.executors.docker.connection.engine import Engine

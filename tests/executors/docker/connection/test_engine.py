@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarm.executors.abilities import Stray
 from swarm.executors.base import ExecutorError, TemporaryError
+from swarm.executors.capabilities import Stray
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.ids import ClusterId

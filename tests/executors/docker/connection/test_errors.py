@@ -16,7 +16,7 @@ import urllib3.exceptions
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.executors.docker.pulls import Images
+from swarm.executors.docker.image_pulls import Images
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from tests.executors.docker.fake_engine import Answer, FakeEngine

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage.raft_log import database as log_database
-from swarm.ports.storage.raft_log.refusals import DiskFull, refusal
+from swarm.ports.storage.raft_log.errors import DiskFull, refusal
 from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore
 from swarm.ports.storage.raft_log.store import Gap, LogBatch, LogWriteFailed
 from swarm.raft.messages import Entry, EntryKind, HardState

@@ -19,9 +19,9 @@ from typing import Any
 import pytest
 
 from swarm.ports.storage.raft_log import tail
-from swarm.ports.storage.raft_log.end import LogEndFile
+from swarm.ports.storage.raft_log.end_marker import LogEndFile
+from swarm.ports.storage.raft_log.errors import DiskFull
 from swarm.ports.storage.raft_log.opening import open_database
-from swarm.ports.storage.raft_log.refusals import DiskFull
 from swarm.ports.storage.raft_log.store import Gap, LogBatch, LogDamaged
 from swarm.ports.storage.raft_log.tail import BLOCK_BYTES
 from swarm.raft.messages import HardState

@@ -9,12 +9,12 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import Exit
-from swarm.model.mounts import driver_volumes
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, DriverVolumeSpec, Mount, Replicated, ServiceSpec
 from swarm.model.states import Availability, ClaimStep, MountType, VolumeStep
+from swarm.model.volumes.mounts import driver_volumes
 from swarm.testing.sim.machine import SimMachine
-from swarm.wire.messages.driver_volumes import CreateDriverVolume, UpdateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateDriverVolume, UpdateDriverVolume
 from swarm.wire.messages.volumes import RemoveVolumes
 from tests.sim.csi_storage import DRIVER, StorageSystem
 from tests.sim.storm.features.at_most_one import with_at_most_one

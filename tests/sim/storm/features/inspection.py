@@ -7,19 +7,19 @@ from typing import Any
 
 import trio
 
-from swarm.executors.programs import Program
+from swarm.executors.exec import Program
 from swarm.runtime.message import Request
 from swarm.testing.faults import manager
 from swarm.wire.messages.control import ExplainService, ListRevisions, ListTasks
 from swarm.wire.messages.doctor import ExamineCluster
 from swarm.wire.messages.events import FollowEvents
-from swarm.wire.messages.foresight import Foresee
+from swarm.wire.messages.exec import RunProgram
 from swarm.wire.messages.images import ListImages
 from swarm.wire.messages.networks import ListNetworks
 from swarm.wire.messages.overview import WatchCluster
-from swarm.wire.messages.programs import RunProgram
 from swarm.wire.messages.rebalance import PlanMoves
 from swarm.wire.messages.volumes import ListVolumes
+from swarm.wire.messages.what_if import Foresee
 from tests.sim.storm.features.base import Action, Feature, actor_of
 
 WATCH_S = 3.0

@@ -12,7 +12,7 @@ from swarm.model.objects import Service
 from swarm.model.specs import Overlap, Schedule, ServiceSpec
 from swarm.plan.services.revise import is_job
 from swarm.testing.sim.machine import SimMachine
-from swarm.wire.messages.runs import StartRun
+from swarm.wire.messages.cron_runs import StartRun
 from tests.sim.storm.features.base import Action, Feature
 
 EVERY_MINUTE = "* * * * *"

@@ -17,8 +17,8 @@ from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
 from swarm.ca.credentials import Credentials
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Revision
-from swarm.model.people import MARK, Access, Person, Quota
 from swarm.model.specs import Isolation, Mount
+from swarm.model.users import MARK, Access, Person, Quota
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.network.net import DialError, Transport
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -28,7 +28,7 @@ from swarm.testing.faults import manager
 from swarm.testing.sim.machine import SimClock, SimMachine
 from swarm.testing.sim.ports import SimPorts
 from swarm.wire.messages.control import UpdateService
-from swarm.wire.messages.people import LogIn, RemovePeople, RenewLogin, WritePerson
+from swarm.wire.messages.users import LogIn, RemovePeople, RenewLogin, WritePerson
 from swarm.wire.routing.links import open_links
 from tests.sim.intruder import Deaf
 from tests.sim.storm.features.base import Action, Feature, actor_of

@@ -15,7 +15,6 @@ from math import inf
 import trio
 from attrs import evolve
 
-from swarm.model.copies import EVERY_S_MIN, Copy, OnLoss
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.specs import (
@@ -30,10 +29,11 @@ from swarm.model.specs import (
     ServiceSpec,
 )
 from swarm.model.states import Availability, MountType, MoveStep, NodeState, TaskState, UpdateState
+from swarm.model.volumes.replicas import EVERY_S_MIN, Copy, OnLoss
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
+from swarm.testing.checks.capacity import fits, meets
 from swarm.testing.checks.maintenance import MaintenanceRules
-from swarm.testing.checks.room import fits, meets
 from swarm.testing.checks.volumes import SLOT, Loss, mounted_names
 from swarm.testing.faults import Act, manager, remove
 from swarm.testing.sim.deterministic import is_process_stopped

@@ -1,0 +1,1 @@
+"""Commands that examine a cluster: `doctor`, `drill`, `what-if`, `events` and `audit`."""

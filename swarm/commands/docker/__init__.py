@@ -1,0 +1,1 @@
+"""Commands that work with Docker: `swarm docker-socket` and `swarm import docker`."""

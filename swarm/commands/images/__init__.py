@@ -1,0 +1,1 @@
+"""Implements `swarm image ...` and `swarm registry ...`."""

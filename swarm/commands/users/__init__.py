@@ -1,0 +1,1 @@
+"""Implements `swarm user ...`, `swarm login` and `swarm context ...`."""

@@ -1,0 +1,1 @@
+"""Implements `swarm volume ...` for local volumes and CSI volumes."""

@@ -1,0 +1,1 @@
+"""Cron schedules of jobs, and the history of their runs."""

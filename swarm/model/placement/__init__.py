@@ -1,0 +1,1 @@
+"""The inputs of scheduling: placement constraints, and the resources that tasks reserve."""

@@ -1,0 +1,267 @@
+"""`VolumeStorage` on the real files of an engine, which keeps the data of volume `pgdata` in `volumes/pgdata/_data`.
+
+`_data` may be a symbolic link to another disk. A move then gathers and swaps its data on that disk, so the link stays. Every
+other rename moves the link itself.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import stat
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Protocol
+
+from attrs import frozen
+
+from swarm.model.ids import Instant
+from swarm.ports.storage import disk
+from swarm.ports.volumes.storage import DATA, INCOMING, REPLACED, EngineVolume, Measurement, Note, VolumeError
+from swarm.ports.volumes.tree_copy import Sender
+from swarm.ports.volumes.tree_files import remove, resolved, sync, walk
+from swarm.ports.volumes.tree_receiver import Receiver
+
+_RESERVE = "_reserve"
+RESERVE_BYTES = 1 << 20
+"""Space that is given up when a note does not fit. A full disk is a reason to move, and a move must write markers. XFS needs
+several hundred kilobytes free to create any file."""
+
+
+@frozen
+class ListedVolume:
+    """The engine's description of a volume."""
+
+    name: str
+    data: Path | None
+    """The mounted path; None if the volume has a driver or options."""
+    is_anonymous: bool = False
+
+
+class VolumeEngine(Protocol):
+    """Blocking calls to the engine. They raise `VolumeError`."""
+
+    def list_volumes(self) -> list[ListedVolume]:
+        """See `VolumeStorage`."""
+        ...
+
+    def find_volume(self, volume: str) -> ListedVolume | None:
+        """See `VolumeStorage`."""
+        ...
+
+    def create_volume(self, volume: str, labels: Mapping[str, str]) -> ListedVolume:
+        """See `VolumeStorage`."""
+        ...
+
+    def remove_volume(self, volume: str) -> None:
+        """See `VolumeStorage`."""
+        ...
+
+    def list_users(self, volume: str) -> list[str]:
+        """See `VolumeStorage`."""
+        ...
+
+
+class FolderEngine:
+    """A `VolumeEngine` without containers, whose volumes are the folders in `root`. For work on an engine's files alone."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def list_volumes(self) -> list[ListedVolume]:
+        return [ListedVolume(path.name, path / DATA) for path in self._root.iterdir() if path.is_dir()]
+
+    def find_volume(self, volume: str) -> ListedVolume | None:
+        return ListedVolume(volume, self._root / volume / DATA) if (self._root / volume).is_dir() else None
+
+    def create_volume(self, volume: str, labels: Mapping[str, str]) -> ListedVolume:
+        if self.find_volume(volume) is None:
+            (self._root / volume / DATA).mkdir(parents=True)
+        return ListedVolume(volume, self._root / volume / DATA)
+
+    def remove_volume(self, volume: str) -> None:
+        remove(self._root / volume)
+
+    def list_users(self, volume: str) -> list[str]:
+        return []
+
+
+def open_folder(data: Path) -> tuple[DiskVolumeStorage, str]:
+    """Return a storage that needs no engine, and the name under which it has the volume with this mounted path."""
+    return DiskVolumeStorage(FolderEngine(data.parent.parent)), data.parent.name
+
+
+class DiskVolumeStorage:
+    """See `VolumeStorage`."""
+
+    def __init__(self, engine: VolumeEngine) -> None:
+        self._engine = engine
+        self._folders: dict[str, Path] = {}
+
+    def list_volumes(self) -> list[EngineVolume]:
+        return [self._register(one) for one in self._engine.list_volumes()]
+
+    def find_volume(self, volume: str) -> EngineVolume | None:
+        found = self._engine.find_volume(volume)
+        return None if found is None else self._register(found)
+
+    def create_volume(self, volume: str, labels: Mapping[str, str]) -> EngineVolume:
+        created = self._register(self._engine.create_volume(volume, labels))
+        if not created.is_opaque:
+            # The engine does not sync the folder's name, and data that is moved there must not vanish with it.
+            sync(self._find_folder(volume))
+            disk.sync_name(str(self._find_folder(volume)))
+        return created
+
+    def _register(self, listed: ListedVolume) -> EngineVolume:
+        data = listed.data
+        if data is None or data.name != DATA or not os.access(data.parent, os.R_OK | os.W_OK | os.X_OK):
+            return EngineVolume(listed.name, True, listed.is_anonymous)
+        self._folders[listed.name] = data.parent
+        return EngineVolume(listed.name, False, listed.is_anonymous)
+
+    def remove_volume(self, volume: str) -> None:
+        self._engine.remove_volume(volume)
+
+    def list_users(self, volume: str) -> list[str]:
+        return self._engine.list_users(volume)
+
+    @contextmanager
+    def lock(self, volume: str) -> Iterator[None]:
+        with disk.opened(str(self._find_folder(volume)), os.O_RDONLY | os.O_DIRECTORY) as folder:
+            fcntl.flock(folder, fcntl.LOCK_EX)
+            yield
+
+    def _find_folder(self, volume: str) -> Path:
+        if volume not in self._folders:
+            self.find_volume(volume)
+        if volume not in self._folders:
+            raise VolumeError(f"volume {volume} is not on this node, or this daemon cannot change its files")
+        return self._folders[volume]
+
+    def _path(self, volume: str, name: str) -> Path:
+        if name in (INCOMING, REPLACED):
+            real = resolved(self._find_folder(volume) / DATA)
+            return real.with_name(real.name + name.removeprefix(DATA))
+        return self._find_folder(volume) / name
+
+    def list_names(self, volume: str) -> set[str]:
+        with os.scandir(self._find_folder(volume)) as entries:
+            is_link = {entry.name: entry.is_symlink() for entry in entries}
+        if not is_link.get(DATA):
+            return set(is_link)
+        linked = {DATA, INCOMING, REPLACED}
+        return (is_link.keys() - linked) | {name for name in linked if self._path(volume, name).is_dir()}
+
+    def read_note(self, volume: str, name: str) -> Note | None:
+        try:
+            with self._path(volume, name).open("rb") as file:
+                return Note(file.read().decode(errors="replace"), os.fstat(file.fileno()).st_mtime_ns)
+        except FileNotFoundError:
+            return None
+
+    def write_note(self, volume: str, name: str, text: str) -> None:
+        path, reserve = self._path(volume, name), self._path(volume, _RESERVE)
+        try:
+            write_note(path, text)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not reserve.exists():
+                raise
+            reserve.unlink()
+            disk.sync_file_system(str(path.parent))  # file systems reuse freed blocks only after a commit
+            write_note(path, text)
+            return
+        if name.endswith(".json") and not reserve.exists():
+            _create_reserve(reserve)
+
+    def delete_note(self, volume: str, name: str) -> None:
+        with suppress(FileNotFoundError):
+            self._path(volume, name).unlink()
+            sync(self._find_folder(volume))
+
+    def create_directory(self, volume: str, name: str) -> None:
+        path = self._path(volume, name)
+        path.mkdir()
+        path.chmod(0o755)  # as the engine creates `_data`, whatever this process's umask is
+        sync(path)
+        sync(path.parent)
+
+    def rename(self, volume: str, name: str, new_volume: str, new_name: str) -> None:
+        old, new = self._path(volume, name), self._path(new_volume, new_name)
+        if {name, new_name} & {INCOMING, REPLACED}:
+            old, new = resolved(old), resolved(new)
+        os.replace(old, new)
+        for folder in dict.fromkeys((new.parent, old.parent)):
+            sync(folder)
+
+    def copy(self, volume: str, name: str, new_name: str) -> None:
+        self._path(volume, new_name).mkdir(0o700)
+        with closing(Receiver(self._path(volume, new_name))) as receiver:
+            receiver.begin()
+            for part in Sender(self._path(volume, name)).parts(0, is_at_rest=True):
+                receiver.write(part)
+
+    def delete(self, volume: str, name: str) -> None:
+        path = self._path(volume, name)
+        # Trash is deleted outside of the lock, so another process may be deleting the same files.
+        while os.path.lexists(path):
+            with suppress(FileNotFoundError):
+                remove(path)
+
+    def flush(self, volume: str) -> None:
+        folder = self._find_folder(volume)
+        disk.sync_file_system(str(folder))
+        if (folder / DATA).is_symlink() and (folder / DATA).is_dir():
+            disk.sync_file_system(str(folder / DATA))
+
+    def is_empty(self, volume: str, name: str) -> bool:
+        try:
+            with os.scandir(self._path(volume, name)) as entries:
+                return next(entries, None) is None
+        except PermissionError:
+            return False  # with a rootless engine, a container's user may own the directory
+
+    def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
+        # A write sets both times. A rename sets only ctime, and mtime alone may come from another machine's clock.
+        with closing(walk(self._path(volume, name))) as tree:
+            return any(min(found.info.st_mtime_ns, found.info.st_ctime_ns) > time_ns for found in tree)
+
+    def shares_files(self, volume: str, name: str) -> bool:
+        links_elsewhere = Counter[int]()
+        for found in walk(self._path(volume, name)):
+            if not stat.S_ISDIR(found.info.st_mode) and found.info.st_nlink > 1:
+                links_elsewhere[found.info.st_ino] = links_elsewhere.get(found.info.st_ino, found.info.st_nlink) - 1
+        return any(links_elsewhere.values())
+
+    def read_rename_time_ns(self, volume: str, name: str) -> int:
+        return self._path(volume, name).stat().st_ctime_ns
+
+    def measure(self, volume: str, name: str) -> Measurement:
+        size_bytes, written_at, linked = 0, 0.0, set[int]()
+        for found in walk(self._path(volume, name)):
+            written_at = max(written_at, found.info.st_mtime)
+            if stat.S_ISREG(found.info.st_mode) and found.info.st_ino not in linked:
+                size_bytes += found.info.st_size
+                if found.info.st_nlink > 1:
+                    linked.add(found.info.st_ino)
+        return Measurement(size_bytes, Instant(written_at))
+
+
+def write_note(path: Path, text: str) -> None:
+    """Replace a small file atomically and durably."""
+    new = path.with_suffix(".new")
+    new.write_text(text)
+    sync(new)
+    new.replace(path)
+    sync(path.parent)
+
+
+def _create_reserve(path: Path) -> None:
+    try:
+        with disk.opened(str(path), os.O_WRONLY | os.O_CREAT) as descriptor:
+            os.posix_fallocate(descriptor, 0, RESERVE_BYTES)
+    except OSError:
+        path.unlink(missing_ok=True)  # the next marker tries again

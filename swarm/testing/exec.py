@@ -1,0 +1,51 @@
+"""Programs in simulated tasks: they repeat what they read, and end with the exit code after `exit`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+from attrs import define, field
+
+from swarm.executors.exec import Lending, Output
+
+
+@define(eq=False)
+class SimulatedProgram:
+    """A `RunningProgram`. `left` is called when it is closed."""
+
+    left: Callable[[], None]
+    _typed: list[bytes] = field(factory=list)
+    _news: trio.Event = field(factory=trio.Event)
+
+    async def run(self, output: Output) -> int:
+        while True:
+            while self._typed:
+                word, _, rest = self._typed.pop(0).partition(b" ")
+                if word == b"exit":
+                    return int(rest)
+                await output(word + b" " * bool(rest) + rest, False)
+            await self._news.wait()
+
+    def lend(self, offer: Lending) -> None:
+        """Nobody is on the same machine."""
+
+    async def send(self, data: bytes) -> None:
+        self._typed.append(data)
+        self._ring()
+
+    async def send_end(self) -> None:
+        await self.send(b"exit 0")
+
+    async def resize(self, rows: int, columns: int) -> None:
+        await self.send(f"{rows}x{columns}".encode())
+
+    async def signal(self, name: str) -> None:
+        await self.send(name.encode())
+
+    async def aclose(self) -> None:
+        self.left()
+
+    def _ring(self) -> None:
+        self._news.set()
+        self._news = trio.Event()

@@ -1,0 +1,71 @@
+"""`swarm image ...`: what it sends by SSH, and how it waits for nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarm.commands.common.context import Context
+from swarm.commands.common.progress import Wait
+from swarm.commands.images import images
+from swarm.wire.messages.images import ImageView, ListImages, OfferProgress, SpreadImage
+
+DIGEST = "sha256:" + "a" * 64
+
+
+def test_images_go_over_ssh_as_they_are_and_no_word_is_read_by_the_shell(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    for name, text in (("docker", 'echo "$@"'), ("ssh", 'echo "$@"; cat')):
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    images.push_over("root@m1", ["app:1", "web"], ["w1", "w;2"])
+    assert capfd.readouterr().out.splitlines() == [
+        "-C root@m1 swarm image receive --node w1 --node 'w;2'",
+        "save -- app:1 web",
+    ]
+
+
+class Cluster(Context):
+    """Three nodes, which get an image one after the other."""
+
+    def stream(self, request: Any, timeout_s: float | None = None, idle: Any = None) -> Iterator[Any]:
+        yield OfferProgress("", DIGEST, 10)
+
+    def ask(self, request: Any, timeout_s: float = 0) -> Any:
+        if isinstance(request, SpreadImage):
+            return ("m1", "w1", "w2")
+        assert isinstance(request, ListImages)
+        have = next(HAVE)
+        return (ImageView("app:latest", DIGEST, 10, have, (), () if len(have) < 2 else TROUBLE),)
+
+
+HAVE: Iterator[tuple[str, ...]] = iter(())
+TROUBLE: tuple[str, ...] = ()
+
+
+@pytest.mark.parametrize(
+    ("trouble", "code", "said"),
+    [((), None, "app: on 3 of 3 nodes"), (("w2: no room for image app",), 1, "error: w2: no room for image app")],
+)
+def test_a_push_waits_for_all_nodes_and_ends_with_the_reason_of_one_that_cannot(
+    trouble: tuple[str, ...],
+    code: int | None,
+    said: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setitem(globals(), "HAVE", iter([("m1",), ("m1", "w1"), ("m1", "w1", "w2")]))
+    monkeypatch.setitem(globals(), "TROUBLE", trouble)
+    monkeypatch.setattr(images, "pause", lambda seconds: None)
+    try:
+        images.push(Cluster(""), ["app"], (), Wait())
+        ended = None
+    except SystemExit as end:
+        ended = end.code
+    assert ended == code
+    assert said in capsys.readouterr().err

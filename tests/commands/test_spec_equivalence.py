@@ -1,0 +1,300 @@
+"""One service, described by flags, in a Compose file and in Docker's JSON, is the same service: no task is replaced when
+another client writes it again, in whatever spelling."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import reduce
+from typing import Any, Final
+
+import pytest
+from attrs import frozen
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from swarm.actors.control.api import accepted
+from swarm.commands.compose.source.files import ComposeFile
+from swarm.commands.compose.stack import read_stack
+from swarm.commands.services.spec import changed_spec, new_spec
+from swarm.commands.stacks.plan import fitted
+from swarm.docker_api.fields.service import BLANK, read_service, show_service
+from swarm.docker_api.object_index import ObjectIndex
+from swarm.model.changes import Create
+from swarm.model.ids import FileNumber
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import ClusterFile, Service
+from swarm.model.rules.spec_changes import changed_fields
+from swarm.model.specs import ServiceSpec
+from swarm.model.states import FileKind
+from swarm.plan.requests.networks import new_network
+from swarm.wire.messages.networks import CreateNetwork
+from tests.examples import examples
+from tests.plan.requests.world import NOW, World
+
+LABELS: Final = {STACK_LABEL: "s"}
+TOP: Final = """
+networks: {front: }
+volumes: {v: }
+secrets: {pw: {external: true}}
+configs: {cf: {external: true}}
+"""
+S: Final = 1_000_000_000
+"""Nanoseconds of a second."""
+
+
+@frozen
+class Row:
+    """One wish, in all spellings of each way in. Flags are those of `svc create`; `deploy.KEY` is a part of `deploy`."""
+
+    flags: list[dict[str, Any]]
+    compose: list[str]
+    docker: list[dict[str, Any]]
+
+
+def container(**fields: Any) -> dict[str, Any]:
+    return {"TaskTemplate": {"ContainerSpec": fields}}
+
+
+def task(**fields: Any) -> dict[str, Any]:
+    return {"TaskTemplate": fields}
+
+
+def used(kind: str, target: str, **fields: Any) -> dict[str, Any]:
+    name = {"Secret": "pw", "Config": "cf"}[kind]
+    file = {"Name": target, "UID": "0", "GID": "0", "Mode": 0o444, **fields}
+    return {"File": file, f"{kind}ID": name, f"{kind}Name": name}
+
+
+def volume(**fields: Any) -> dict[str, Any]:
+    options = {"VolumeOptions": {"Labels": LABELS, **fields}}
+    return container(Mounts=[{"Type": "volume", "Source": "s_v", "Target": "/v", **options}])
+
+
+ROWS: Final = {
+    "nothing": Row(
+        [{}, {"stop_grace_period": "10s"}, {"replicas": 1}, {"restart_window": "0ms"}, {"update_parallelism": 1}],
+        ["", "stop_grace_period: 10s", "ports: []", "environment: ", "cap_add: []", "deploy.replicas: 1", "logging: {}",
+         "deploy.restart_policy: {condition: any, delay: 5s}", "deploy.update_config: {order: stop-first}",
+         "restart: always"],
+        [{}, container(StopGracePeriod=10 * S), container(Env=None, Mounts=[], DNSConfig={}, Hosts=[]), task(Resources={}),
+         {"UpdateConfig": {"Parallelism": 1, "Monitor": 5 * S}}, {"EndpointSpec": {"Mode": "vip", "Ports": []}},
+         task(RestartPolicy={"Condition": "any",
+         "Delay": 5 * S, "MaxAttempts": 0}), task(Placement={"Platforms": None})],
+    ),
+    "image": Row(
+        [{"image": "nginx"}, {"image": "nginx:latest"}, {"image": "docker.io/library/nginx"}],
+        ["image: nginx", "image: docker.io/nginx:latest"],
+        [container(Image="nginx:latest"), container(Image="docker.io/library/nginx:latest")],
+    ),
+    "program": Row(
+        [{"entrypoint": 'sh -c "echo a"'}, {"entrypoint": "sh -c 'echo a'"}],
+        ["entrypoint: [sh, -c, echo a]", "entrypoint: 'sh -c \"echo a\"'", "entrypoint: sh -c echo\\ a"],
+        [container(Command=["sh", "-c", "echo a"])],
+    ),
+    "variables": Row(
+        [{"env": ["B=2", "A=1"]}, {"env": ["A=1", "B=2"]}],
+        ["environment: {A: 1, B: '2'}", "environment: [B=2, A=1]"],
+        [container(Env=["A=1", "B=2"]), container(Env=["A=0", "B=2", "A=1"])],
+    ),
+    "capabilities": Row(
+        [{"cap_add": ["NET_ADMIN", "sys_time"]}, {"cap_add": ["CAP_SYS_TIME", "CAP_NET_ADMIN"]}],
+        ["cap_add: [NET_ADMIN, SYS_TIME]", "cap_add: [cap_sys_time, cap_net_admin]"],
+        [container(CapabilityAdd=["CAP_NET_ADMIN", "CAP_SYS_TIME"])],
+    ),
+    "ulimits": Row(
+        [{"ulimit": ["nofile=5", "core=-1"]}, {"ulimit": ["core=-1:-1", "nofile=5:5"]}],
+        ["ulimits: {nofile: 5, core: -1}", "ulimits: {core: {soft: -1, hard: -1}, nofile: {soft: 5, hard: 5}}"],
+        [container(Ulimits=[{"Name": "core", "Soft": -1, "Hard": -1}, {"Name": "nofile", "Soft": 5, "Hard": 5}])],
+    ),
+    "hosts": Row(
+        [{"host": ["db:10.0.0.5", "six:::1"]}, {"host": ["six:0::1", "db:10.0.0.5"]}],
+        ["extra_hosts: ['db:10.0.0.5', 'six=[::1]']", "extra_hosts: {six: '::1', db: 10.0.0.5}"],
+        [container(Hosts=["10.0.0.5 db", "::1 six"]), container(Hosts=["::1 six", "10.0.0.5 db"])],
+    ),
+    "mode of a task": Row(
+        [{"init": True, "tty": True, "read_only": True}],
+        ["init: true, tty: yes, read_only: 'true'"],
+        [container(Init=True, TTY=True, ReadOnly=True)],
+    ),
+    "signals": Row(
+        [{"stop_signal": "SIGINT", "stop_grace_period": "1m30s"}, {"stop_signal": "2", "stop_grace_period": "90"}],
+        ["stop_signal: INT, stop_grace_period: 1.5m", "stop_signal: SIGINT, stop_grace_period: 90s"],
+        [container(StopSignal="SIGINT", StopGracePeriod=90 * S)],
+    ),
+    "health": Row(
+        [{"health_cmd": "true", "health_interval": "1m", "health_retries": 3},
+         {"health_cmd": "true", "health_interval": "60s", "health_retries": 3}],
+        ["healthcheck: {test: 'true', interval: 60s, retries: 3}",
+         "healthcheck: {test: [CMD-SHELL, 'true'], interval: 1m0s, retries: 3}"],
+        [container(Healthcheck={"Test": ["CMD-SHELL", "true"], "Interval": 60 * S, "Retries": 3})],
+    ),
+    "binds": Row(
+        [{"mount": ["type=bind,source=/a,target=/b"]}, {"mount": ["type=bind,src=/a/,dst=/b/"]}],
+        ["volumes: ['/a:/b']", "volumes: [{type: bind, source: /a/, target: /b/}]", "volumes: ['/a:/b:rw']"],
+        [container(Mounts=[{"Type": "bind", "Source": "/a", "Target": "/b"}]),
+         container(Mounts=[{"Source": "/a", "Target": "/b/", "BindOptions": {"Propagation": "rprivate"}}])],
+    ),
+    "secrets": Row(
+        [{"secret": ["pw"]}, {"secret": ["pw:pw"]}, {"secret": ["source=pw,target=/run/secrets/pw,mode=0444,uid=0"]}],
+        ["secrets: [pw]", "secrets: [{source: pw}]",
+         "secrets: [{source: pw, target: pw, uid: '0', gid: '0', mode: 0444}]"],
+        [container(Secrets=[used("Secret", "pw")]), container(Secrets=[used("Secret", "/run/secrets/pw")])],
+    ),
+    "configs": Row(
+        [{"config": ["cf:/cf"]}, {"config": ["cf"]}],
+        ["configs: [cf]", "configs: [{source: cf, target: /cf}]", "configs: [{source: cf, mode: 292}]"],
+        [container(Configs=[used("Config", "/cf")]), container(Configs=[used("Config", "cf")])],
+    ),
+    "resources": Row(
+        [{"limit_cpu": "0.5", "limit_memory": "512m", "limit_pids": 9},
+         {"limit_cpu": "0.50", "limit_memory": "0.5G", "limit_pids": 9}],
+        ["cpus: 0.5, mem_limit: 512M, pids_limit: 9",
+         "cpus: 0.5, deploy.resources: {limits: {cpus: '0.50', memory: 536870912, pids: 9}}",
+         "deploy.resources: {limits: {cpus: '.5', memory: 512mb, pids: 9}}"],
+        [task(Resources={"Limits": {"NanoCPUs": S // 2, "MemoryBytes": 1 << 29, "Pids": 9}, "Reservations": {}})],
+    ),
+    "placement": Row(
+        [{"constraint": ["node.role==manager", "node.labels.a!=b"]},
+         {"constraint": ["node.labels.a != b", "node.role == manager"]}],
+        ["deploy.placement: {constraints: [node.role == manager, node.labels.a != b]}",
+         "deploy.placement: {constraints: [node.labels.a!=b, node.role==manager], preferences: [{spread: node.id}]}"],
+        [task(Placement={"Constraints": ["node.role == manager", "node.labels.a != b"]}),
+         task(Placement={"Constraints": ["node.labels.a!=b", "node.role==manager"]})],
+    ),
+    "updates": Row(
+        [{"update_delay": "90s", "update_max_failure_ratio": "0.10"},
+         {"update_delay": "1m30s", "update_max_failure_ratio": ".1"}],
+        ["deploy.update_config: {delay: 1m30s, max_failure_ratio: 0.1}",
+         "deploy.update_config: {delay: 90s, max_failure_ratio: '0.10', parallelism: 1}"],
+        [{"UpdateConfig": {"Parallelism": 1, "Delay": 90 * S, "MaxFailureRatio": 0.1}}],
+    ),
+    "ports": Row(
+        [{"publish": ["8080:80", "8081:80", "53:53/udp"]},
+         {"publish": ["53:53/UDP", "8081:80/tcp", "published=8080,target=80"]}],
+        ["ports: ['8080:80', '8081:80', '53:53/udp']",
+         "ports: [{target: 53, published: 53, protocol: udp}, '8081:80', '8080:80']",
+         "ports: ['53:53/udp', {target: 80, published: '8081'}, '0.0.0.0:8080:80/tcp']"],
+        [{"EndpointSpec": {"Ports": [
+            {"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": "ingress"}
+            for protocol, target, published in order]}} for order in (
+                (("tcp", 80, 8080), ("tcp", 80, 8081), ("udp", 53, 53)),
+                (("udp", 53, 53), ("tcp", 80, 8081), ("tcp", 80, 8080)))],
+    ),
+    "logging": Row(
+        [{"log_driver": "json-file", "log_opt": ["max-size=1m", "max-file=2"]},
+         {"log_driver": "json-file", "log_opt": ["max-file=2", "max-size=1m"]}],
+        ["logging: {driver: json-file, options: {max-size: 1m, max-file: 2}}",
+         "logging: {driver: json-file, options: {max-file: '2', max-size: '1m'}}"],
+        [task(LogDriver={"Name": "json-file", "Options": {"max-file": "2", "max-size": "1m"}})],
+    ),
+    "resolver": Row(
+        [{"dns": ["1.1.1.1"], "dns_option": ["rotate", "timeout:2"]}],
+        ["dns: 1.1.1.1, dns_opt: [timeout:2, rotate]", "dns: [1.1.1.1], dns_opt: [rotate, timeout:2]"],
+        [container(DNSConfig={"Nameservers": ["1.1.1.1"], "Options": ["rotate", "timeout:2"], "Search": None})],
+    ),
+    "restarts": Row(
+        [{"restart_condition": "on-failure", "restart_max_attempts": 3}],
+        ["restart: on-failure:3", "deploy.restart_policy: {condition: on-failure, max_attempts: 3, delay: 5s}"],
+        [task(RestartPolicy={"Condition": "on-failure", "MaxAttempts": 3})],
+    ),
+}  # fmt: skip
+VOLUMES: Final = Row(
+    [{"mount": ["source=s_v,target=/v,volume-label=com.docker.stack.namespace=s"]}],
+    ["volumes: ['v:/v']", "volumes: [{type: volume, source: v, target: /v}]"],
+    [volume(), volume(NoCopy=False, DriverConfig={"Name": "local"}), volume(DriverConfig={})],
+)
+EXCLUSIVE: Final = ({"nothing", name} for name in ("ports", "updates", "restarts", "signals", "capabilities"))
+
+
+# --- the ways in ---------------------------------------------------------------------------------------------------
+def by_flags(view: ObjectIndex, found: Iterable[dict[str, Any]], former: Service | None) -> ServiceSpec:
+    """`svc create`, or `svc update` with the same again."""
+    flags: dict[str, Any] = {}
+    for each in found:
+        flags |= each
+    if former is not None:
+        lists = {key for key, value in flags.items() if isinstance(value, list)} - {"cap_add"}
+        return changed_spec(former.spec, {f"{key}_add" if key in lists else key: it for key, it in flags.items()}, ())
+    base = {"name": "s_web", "image": "nginx", "network": ["name=s_front,alias=web"]}
+    labels = {key: [f"{STACK_LABEL}=s"] for key in ("label", "container_label")}
+    return new_spec({**base, **labels, **flags}, ())
+
+
+def by_compose(view: ObjectIndex, found: Iterable[str], former: Service | None) -> ServiceSpec:
+    """`stack deploy`."""
+    texts = [text for each in found for text in each.replace(", deploy.", "\0deploy.").split("\0") if text]
+    own = [text for text in texts if not text.startswith("deploy.")]
+    own += [] if any(text.startswith("image:") for text in own) else ["image: nginx"]
+    inner = ", ".join(text.removeprefix("deploy.") for text in texts if text.startswith("deploy."))
+    service = ", ".join([*own, "networks: [front]", f"deploy: {{{inner}}}"])
+    (wanted,) = read_stack("s", [ComposeFile("c", f"services: {{web: {{{service}}}}}{TOP}", "/")], {}, no_file).services
+    return wanted if former is None else fitted(former.spec, wanted)
+
+
+def no_file(path: str) -> bytes:
+    raise FileNotFoundError(2, "No such file", path)
+
+
+def by_docker(view: ObjectIndex, found: Iterable[dict[str, Any]], former: Service | None) -> ServiceSpec:
+    """`docker stack deploy`, and an import."""
+    networks = [{"Target": "s_front", "Aliases": ["web"]}]
+    body = {
+        "Name": "s_web",
+        "Labels": LABELS,
+        **task(Networks=networks, ContainerSpec={"Image": "nginx", "Labels": LABELS}),
+    }
+    return read_service(reduce(merged, found, body), BLANK if former is None else former.spec, view)
+
+
+def merged(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any]:
+    """Both JSON objects as one."""
+    both = {
+        key: merged(one[key], other[key])
+        for key in one.keys() & other.keys()
+        if isinstance(one[key], dict) and other[key]
+    }
+    return {**one, **other, **both}
+
+
+WAYS: Final[dict[str, Any]] = {"flags": by_flags, "compose": by_compose, "docker": by_docker}
+
+
+@pytest.fixture(scope="module")
+def world() -> World:
+    """A cluster with what the rows refer to."""
+    made = World()
+    network, _ = new_network(made.store, CreateNetwork("s_front"), NOW)
+    files = (
+        ClusterFile(FileKind.SECRET, "pw", FileNumber(1), b"x"),
+        ClusterFile(FileKind.CONFIG, "cf", FileNumber(1), b"x"),
+    )
+    made.apply((Create(network), *map(Create, files)))
+    return made
+
+
+def check(world: World, rows: list[Row], ways: tuple[str, str], data: st.DataObject) -> None:
+    """Create the service in one way, and write it again in another."""
+    view = ObjectIndex(world.store)
+    one, other = ([data.draw(st.sampled_from(getattr(row, way))) for row in rows] for way in ways)
+    created, _ = accepted(world.store, WAYS[ways[0]](view, one, None))
+    former = Service("id", created)  # type: ignore[arg-type]
+    again, _ = accepted(world.store, WAYS[ways[1]](view, other, former), former)
+    assert changed_fields(created, again) == []
+    assert again == created
+    back = read_service(show_service(created, view), created, view)
+    assert back == created
+
+
+@settings(max_examples=examples(300), deadline=None)
+@given(data=st.data())
+def test_whoever_writes_a_service_again_replaces_no_task(world: World, data: st.DataObject) -> None:
+    names = data.draw(st.sets(st.sampled_from(sorted(ROWS.keys() - {"nothing", "program"})), max_size=6))
+    ways = data.draw(st.tuples(*[st.sampled_from(sorted(WAYS))] * 2))
+    check(world, [ROWS[name] for name in sorted(names)], ways, data)
+
+
+@pytest.mark.parametrize("row", [*ROWS.values(), VOLUMES], ids=[*ROWS, "volumes"])
+@settings(max_examples=examples(40), deadline=None)
+@given(data=st.data())
+def test_every_spelling_of_one_wish_is_the_same(world: World, row: Row, data: st.DataObject) -> None:
+    check(world, [row], data.draw(st.tuples(*[st.sampled_from(sorted(WAYS))] * 2)), data)

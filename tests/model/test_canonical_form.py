@@ -1,0 +1,304 @@
+"""Two spellings of one value never replace a task: every field of a spec, with the spellings that clients use."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import pytest
+from attrs import evolve, fields
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from swarm.model.canonical_form import as_stored, asks_the_same, canonical
+from swarm.model.specs import (
+    ANYWHERE,
+    EXTERNAL,
+    NO_ENTRYPOINT,
+    Autoscale,
+    ContainerSpec,
+    Dependency,
+    FileUse,
+    GenericResource,
+    GenericSpec,
+    HealthCheck,
+    Isolation,
+    LogDriver,
+    Measure,
+    Mount,
+    NetworkUse,
+    Placement,
+    Platform,
+    Port,
+    ProcessSpec,
+    Replicated,
+    ResourceRequirements,
+    Resources,
+    RestartPolicy,
+    ScaleMetric,
+    Schedule,
+    ServiceSpec,
+    StartCondition,
+    TaskSpec,
+    UpdateConfig,
+)
+from swarm.model.states import (
+    EndpointMode,
+    FileKind,
+    MountType,
+    NetworkMode,
+    PidMode,
+    Protocol,
+    UpdateOrder,
+)
+from tests.examples import examples
+from tests.model.test_plain import anything
+
+SECRET: Final = FileUse(FileKind.SECRET, "pw")
+CONFIG: Final = FileUse(FileKind.CONFIG, "motd", target="/etc/motd")
+GPU, FPGA = GenericResource("gpu", 2), GenericResource("fpga", 1)
+DIGEST: Final = "@sha256:" + "a" * 64
+
+COMMON: Final[dict[str, list[Any]]] = {
+    "env": [("B=2", "A=1"), ("A=1", "B=2"), ("A=0", "B=2", "A=1"), ("A=2", "B=2"), ("A=1", "B=2", "A=2"), ()],
+    "dir": ["/srv", "/srv/", "/srv//.", "/", ""],
+    "user": ["1000", "root", ""],
+    "stop_signal": ["SIGUSR1", "usr1", "10", "SIGUSR2", ""],
+    "stop_grace_s": [10.0, None, 10.0000000001, 0.0, 11.0],
+}
+CONTAINER: Final = COMMON | {
+    "image": ["nginx", "nginx:latest", "docker.io/library/nginx", "docker.io/nginx:latest", "nginx:1", "a/nginx"],
+    "command": [("sh", "-c"), ("-c", "sh"), NO_ENTRYPOINT, ()],
+    "args": [("a", "b"), ("b", "a"), ()],
+    "groups": [("audio", "video"), ("video", "audio"), ("video", "audio", "video"), ("audio",), ()],
+    "hostname": ["web", "web2", ""],
+    "labels": [{"a": "1", "b": "2"}, {"b": "2", "a": "1"}, {"a": "1"}, {}],
+    "mounts": [
+        (Mount("/a", "v", subpath="x/y"), Mount("/b", "/b", MountType.BIND)),
+        (Mount("/b/", "/b/", MountType.BIND, options=("rprivate",)), Mount("/a", "v", driver="local", subpath="x/y/")),
+        (Mount("/a", "v", subpath="./x//y"), Mount("//b", "/b", MountType.BIND)),
+        (Mount("/a", "v"), Mount("/b", "/b", MountType.BIND)),
+        (Mount("/a", "v", options=(EXTERNAL,)), Mount("/b", "/b", MountType.BIND)),
+        (Mount("/a", "v", options=(ANYWHERE,)), Mount("/b", "/b", MountType.BIND)),
+        (Mount("/a", "v"), Mount("/b", "/b", MountType.BIND, options=("rshared",))),
+        (Mount("/a", "w"), Mount("/b", "/b", MountType.BIND)),
+        (Mount("/a", "v", driver_options={"o": "size=1m"}), Mount("/b", "/b", MountType.BIND)),
+        (),
+    ],
+    "network": [NetworkMode.DEFAULT, NetworkMode.HOST],
+    "tty": [False, True],
+    "open_stdin": [False, True],
+    "read_only": [False, True],
+    "init": [None, False, True],
+    "hosts": [
+        ("db:10.0.0.5", "six:::1"),
+        ("::1  six", "10.0.0.5 db"),
+        ("six:0:0::1", "db:10.0.0.5", "db:10.0.0.5"),
+        ("db:10.0.0.6", "six:::1"),
+        ("db:10.0.0.6", "db:10.0.0.5", "six:::1"),
+        ("db:10.0.0.5", "db:10.0.0.6", "six:::1"),
+        (),
+    ],
+    "cap_add": [("NET_ADMIN", "SYS_TIME"), ("CAP_SYS_TIME", "cap_net_admin"), ("SYS_TIME",), ()],
+    "cap_drop": [("ALL",), ("all", "ALL"), ("CHOWN",), ()],
+    "sysctls": [{"net.core.somaxconn": "1024"}, {"net.core.somaxconn": "512"}, {}],
+    "ulimits": [("nofile=5", "core=0:1"), ("core=0:1", "nofile=5:5"), ("nofile=5:6", "core=0:1"), ("nofile=1k",), ()],
+    "health": [
+        HealthCheck(("CMD-SHELL", "true"), 60.0),
+        HealthCheck(("CMD-SHELL", "true"), 60.00000000001),
+        HealthCheck(("CMD", "true"), 60.0),
+        HealthCheck(("NONE",)),
+        None,
+    ],
+    "registry_auth": ["", "e30="],
+    "security_opt": [
+        ("label=disable", "apparmor=web"),
+        ("apparmor=web", "label=disable", "no-new-privileges=false"),
+        ("apparmor=web", "label=disable", "no-new-privileges=true"),
+        (),
+    ],
+    "pid": [PidMode.DEFAULT, PidMode.HOST],
+    "dns": [("::1", "1.1.1.1"), ("0::1", "1.1.1.1"), ("1.1.1.1", "::1"), ()],
+    "dns_search": [("a", "b"), ("b", "a"), ()],
+    "dns_options": [("timeout:2", "rotate"), ("rotate", "timeout:2"), ("rotate",), ()],
+    "oom_score_adj": [0, 5],
+    "isolation": [Isolation(), Isolation(privileged=True), Isolation(ipc="host"), Isolation(gpus="all")],
+    "devices": [("/dev/a:/dev/a:rwm", "/dev/b:/dev/c:r"), ("/dev/b:/dev/c:r", "/dev/a:/dev/a:mrw"), ("/dev/a:/dev/a:r",), ()],
+}  # fmt: skip
+PROCESS: Final = COMMON | {"command": [("a", "b"), ("b", "a")], "health": CONTAINER["health"]}
+GENERIC: Final = {"kind": ["vm", "VM", "wasm"], "payload": [b"x", b"y"]}
+TASK: Final[dict[str, list[Any]]] = {
+    "resources": [
+        ResourceRequirements(Resources(500_000_000), Resources(generic=(GPU, FPGA)), 10),
+        ResourceRequirements(Resources(500_000_000), Resources(generic=(FPGA, GPU)), 10),
+        ResourceRequirements(Resources(500_000_000), Resources(generic=(GPU,)), 10),
+        ResourceRequirements(Resources(500_000_000), Resources(generic=(FPGA, GPU)), 10, swap_bytes=0),
+        ResourceRequirements(),
+    ],
+    "restart": [RestartPolicy(delay_s=1.1), RestartPolicy(delay_s=1 + 0.1 + 1e-12), RestartPolicy()],
+    "placement": [
+        Placement(("node.role==manager", "node.labels.a!=b"), ("node.labels.zone",), (Platform("amd64", "linux"),)),
+        Placement(("node.labels.a != B", "Node.Role == manager"), ("Node.Labels.zone", "shelf"), (Platform("x86_64", "Linux"),)),
+        Placement(("node.role==manager", "node.labels.A!=b"), ("node.labels.zone",), (Platform("amd64", "linux"),)),
+        Placement(("node.role==manager", "node.labels.a!=b"), ("node.labels.row",), (Platform("amd64", "linux"),)),
+        Placement(("node.role==manager", "node.labels.a!=b"), ("node.labels.zone",), (Platform("arm64", "linux"),)),
+        Placement(),
+    ],
+    "log_driver": [None, LogDriver(), LogDriver("json-file"), LogDriver("", {"max-size": "1m"})],
+    "force_update": [0, 1],
+    "files": [
+        (SECRET, CONFIG),
+        (evolve(CONFIG, mode=0o444, uid=0, gid=0), evolve(SECRET, target="pw", mode=0o444)),
+        (evolve(SECRET, target="/run/secrets/pw"), evolve(CONFIG, name="MOTD")),
+        (evolve(SECRET, target="password"), CONFIG),
+        (evolve(SECRET, mode=0o400), CONFIG),
+        (evolve(SECRET, number=2), CONFIG),
+        (SECRET,),
+        (),
+    ],
+    "networks": [
+        (NetworkUse("front", ("web", "www")), NetworkUse("back")),
+        (NetworkUse("back"), NetworkUse("Front", ("www", "WEB", "www"))),
+        (NetworkUse("back"), NetworkUse("front", ("web",))),
+        (),
+    ],
+}  # fmt: skip
+SERVICE: Final[dict[str, list[Any]]] = {
+    "name": ["web", "web2"],
+    "mode": [Replicated(2), Replicated(3)],
+    "labels": [{"a": "1", "b": "2"}, {"b": "2", "a": "1"}, {}],
+    "update": [None, UpdateConfig(), UpdateConfig(order=UpdateOrder.START_FIRST)],
+    "rollback": [UpdateConfig(delay_s=0.3), UpdateConfig(delay_s=0.1 + 0.2), None],
+    "ports": [
+        (Port(80, 8080), Port(80, 8081), Port(53, 53, Protocol.UDP, address="::1")),
+        (Port(53, 53, Protocol.UDP, address="0::1"), Port(80, 8081), Port(80, 8080), Port(80, 8080)),
+        (Port(80, 8080), Port(80, 8081), Port(53, 53, address="::1")),
+        (Port(80, 8080),),
+        (),
+    ],
+    "replace_after_s": [30.0, 30.0000000001, None, 0.0],
+    "endpoint_mode": [EndpointMode.DNSRR, EndpointMode.VIP],
+    "after": [
+        (Dependency("db"), Dependency("import", StartCondition.COMPLETED)),
+        (Dependency("Import", StartCondition.COMPLETED), Dependency("db"), Dependency("DB")),
+        (Dependency("db", StartCondition.HEALTHY), Dependency("import", StartCondition.COMPLETED)),
+        (Dependency("db"),),
+        (),
+    ],
+    "schedule": [
+        Schedule("0 3 * * mon", deadline_s=0.3),
+        Schedule(" 0 3  * * MON", deadline_s=0.1 + 0.2),
+        Schedule("0 4 * * mon", deadline_s=0.3),
+        Schedule("0 3 * * mon", "Europe/Berlin", deadline_s=0.3),
+        None,
+    ],
+    "autoscale": [
+        Autoscale(2, 5, (ScaleMetric(Measure.CPU, 70), ScaleMetric(Measure.URL, 5, "http://localhost/"))),
+        Autoscale(2, 5, (ScaleMetric(Measure.URL, 5, "http://localhost/"), ScaleMetric(Measure.CPU, 70))),
+        Autoscale(2, 6, (ScaleMetric(Measure.URL, 5, "http://localhost/"), ScaleMetric(Measure.CPU, 70))),
+        None,
+    ],
+    "at_most_one": [False, True],
+}
+"""Values of each field. Which of them are the same is for `canonical` to say, and for `SAME` to hold."""
+
+SAME: Final = {
+    **{"env": 3, "dir": 3, "stop_signal": 3, "stop_grace_s": 3, "image": 4, "groups": 3, "labels": 2, "mounts": 3},
+    **{"hosts": 3, "cap_add": 2, "cap_drop": 2, "ulimits": 2, "health": 2, "security_opt": 2, "dns": 2, "devices": 2},
+    **{"dns_options": 2, "kind": 2, "resources": 2, "restart": 2, "placement": 2, "log_driver": 2, "files": 3},
+    **{
+        "networks": 2,
+        "update": 2,
+        "rollback": 2,
+        "ports": 2,
+        "replace_after_s": 2,
+        "after": 2,
+        "schedule": 2,
+        "autoscale": 2,
+    },
+}
+"""How many of a field's values, from the first on, are spellings of one; elsewhere each stands for itself."""
+
+RUNTIMES: Final = {ContainerSpec: CONTAINER, ProcessSpec: PROCESS, GenericSpec: GENERIC}
+
+
+def spec(runtime: type, chosen: dict[str, Any]) -> ServiceSpec:
+    """The spec with these fields; names of fields are unique but for `labels`, which a container has too."""
+    inner = {name: chosen[name] for name in RUNTIMES[runtime]}
+    task = {name: chosen[name] for name in TASK}
+    if runtime is not ContainerSpec:
+        task |= {"files": (), "networks": ()}
+    return ServiceSpec(task=TaskSpec(runtime(**inner), **task), **{name: chosen[name] for name in SERVICE})
+
+
+def values(runtime: type) -> dict[str, list[Any]]:
+    """The values of every field of a service with this runtime."""
+    return {**RUNTIMES[runtime], **TASK, **SERVICE}
+
+
+def test_every_field_of_a_spec_is_here() -> None:
+    """A new field needs a row, and a thought on how clients spell it."""
+    for cls, rows in (*RUNTIMES.items(), (TaskSpec, TASK), (ServiceSpec, SERVICE)):
+        assert {field.name for field in fields(cls)} - {"runtime", "task", "confinement"} == rows.keys(), cls
+
+
+@pytest.mark.parametrize("runtime", RUNTIMES)
+@settings(max_examples=examples(100), deadline=None)
+@given(data=st.data())
+def test_two_spellings_of_one_value_never_replace_a_task(runtime: type, data: st.DataObject) -> None:
+    rows = {name: found[: SAME.get(name, 1)] for name, found in values(runtime).items()}
+    one, other = (
+        spec(runtime, {name: data.draw(st.sampled_from(found)) for name, found in rows.items()}) for _ in "ab"
+    )
+    assert canonical(one) == canonical(other) == canonical(canonical(one))
+    assert asks_the_same(one, other)
+    assert as_stored(other, one) == one
+
+
+@pytest.mark.parametrize("runtime", RUNTIMES)
+def test_another_value_of_any_field_counts(runtime: type) -> None:
+    first = {name: found[0] for name, found in values(runtime).items()}
+    stored = spec(runtime, first)
+    for name, found in values(runtime).items():
+        for value in found[SAME.get(name, 1) :]:
+            wanted = spec(runtime, {**first, name: value})
+            is_known = runtime is ContainerSpec or name not in ("files", "networks")
+            assert (as_stored(wanted, stored) != stored) is is_known, (name, value)
+            assert canonical(as_stored(wanted, stored)) == canonical(wanted)
+
+
+@pytest.mark.parametrize("option", [EXTERNAL, ANYWHERE])
+def test_another_home_of_a_volume_is_stored_and_replaces_no_task(option: str) -> None:
+    def database(*options: str, image: str = "postgres") -> ServiceSpec:
+        return ServiceSpec("db", TaskSpec(ContainerSpec(image, mounts=(Mount("/data", "data", options=options),))))
+
+    for wanted, stored in ((database(option), database()), (database(), database(option))):
+        assert as_stored(wanted, stored) == wanted
+        assert asks_the_same(wanted, stored)
+    assert not asks_the_same(database(option), database(image="mysql"))
+
+
+def test_what_did_not_change_keeps_the_stored_spelling() -> None:
+    stored = spec(ContainerSpec, {name: found[0] for name, found in values(ContainerSpec).items()})
+    respelled = {name: found[SAME.get(name, 1) - 1] for name, found in values(ContainerSpec).items()}
+    assert as_stored(spec(ContainerSpec, {**respelled, "mode": Replicated(9)}), stored) == evolve(
+        stored, mode=Replicated(9)
+    )
+
+
+def test_a_digest_says_which_image_it_is() -> None:
+    def image(text: str) -> ServiceSpec:
+        return ServiceSpec("web", TaskSpec(ContainerSpec(text)))
+
+    assert asks_the_same(image(f"nginx:1{DIGEST}"), image(f"docker.io/library/nginx:1{DIGEST}"))
+    assert not asks_the_same(image(f"nginx{DIGEST}"), image("nginx"))
+    assert not asks_the_same(image("library:1"), image("docker.io/a/library:1"))
+
+
+@settings(max_examples=examples(100), deadline=None)
+@given(anything(ServiceSpec))
+@example(ServiceSpec("web", TaskSpec(ContainerSpec("web", health=HealthCheck(start_interval_s=1e-12)))))
+@example(ServiceSpec("web", TaskSpec(ContainerSpec("web")), update=UpdateConfig(delay_s=1e-12)))
+def test_whatever_is_stored_has_a_canonical_form(stored: ServiceSpec) -> None:
+    """Earlier versions looked less closely, and one service must not fail a planner."""
+    assert canonical(canonical(stored)) == canonical(stored)
+    assert as_stored(stored, stored) == stored

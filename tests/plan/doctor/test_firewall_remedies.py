@@ -1,0 +1,34 @@
+"""The command that lets the packets of nodes in."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address, ip_network
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from swarm.model.ids import NodeId
+from swarm.model.objects import Node, NodeStatus
+from swarm.plan.doctor.firewall_remedies import LIST_RULES, let_in
+
+
+def of(*addresses: str) -> str:
+    nodes = [Node(NodeId(f"n{at}"), status=NodeStatus(address=address)) for at, address in enumerate(addresses)]
+    return let_in("-p udp", nodes)
+
+
+def test_each_family_of_addresses_has_its_own_command() -> None:
+    assert of("10.0.0.2", "fd00::1", "::ffff:10.0.0.1") == (
+        "iptables -I INPUT -p udp -s 10.0.0.1,10.0.0.2 -j ACCEPT\nip6tables -I INPUT -p udp -s fd00::1 -j ACCEPT"
+    )
+
+
+def test_nodes_without_an_address_open_nothing() -> None:
+    assert of("") == of() == LIST_RULES
+
+
+@given(st.sets(st.integers(0, 600), min_size=1, max_size=200))
+def test_exactly_the_nodes_are_let_in(hosts: set[int]) -> None:
+    addresses = {ip_address(0x0A000000 + host) for host in hosts}
+    sources = of(*map(str, addresses)).split()[6].split(",")
+    assert {address for source in sources for address in ip_network(source)} == addresses

@@ -1,0 +1,130 @@
+"""Tasks with the network of another service's tasks are where these are."""
+
+from __future__ import annotations
+
+from attrs import evolve
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from swarm.model.specs import ContainerSpec, Isolation, Mount, Replicated, ServiceSpec, TaskSpec
+from swarm.model.states import Availability, NodeState, TaskState
+from swarm.plan.scheduler.explain import explain
+from tests.plan.volumes.migration_world import MovingWorld
+from tests.plan.volumes.world import World
+from tests.plan.world import FAST
+
+ACTIVE, DRAIN = Availability.ACTIVE, Availability.DRAIN
+
+
+def service(name: str, of: str = "", replicas: int = 2) -> ServiceSpec:
+    container = ContainerSpec("app", isolation=Isolation(network_of=of))
+    return ServiceSpec(name, TaskSpec(container, restart=FAST), Replicated(replicas))
+
+
+def places(world: World, name: str) -> dict[int, str]:
+    """The node of each slot's running task."""
+    return {task.slot: task.node_id for task in world.live(name) if task.status.state is TaskState.RUNNING}
+
+
+def test_each_task_is_where_the_one_of_its_slot_is_whichever_comes_first() -> None:
+    for order in (("vpn", "web"), ("web", "vpn")):
+        world = World("w1 w2 w3 w4")
+        for name in order:
+            world.create(service(name, "service:vpn" if name == "web" else "", 4))
+            world.run()
+        world.pass_time(5)
+        assert places(world, "web") == places(world, "vpn") and len(set(places(world, "vpn").values())) == 4
+
+
+def test_what_waits_says_for_what() -> None:
+    world = World("w1 w2")
+    world.create(service("web", "service:vpn"))
+    world.run()
+    assert {task.status.error for task in world.live("web")} == {"there is no service vpn, whose network it is to have"}
+    found = explain(world.store, world.live("web")[0])
+    assert found is not None and "there is no service vpn" in found.change, "no node would take it now"
+    world.create(service("vpn", replicas=1))
+    world.pass_time(5)
+    assert places(world, "web") == places(world, "vpn")
+    (waiting,) = [task for task in world.live("web") if task.slot == 2]
+    assert waiting.status.error == "waiting for vpn.2, whose network it has: that has no node yet"
+
+
+def with_data(name: str, source: str, of: str = "service:vpn") -> ServiceSpec:
+    """A service with a local volume and the network of another one."""
+    found = service(name, of, 1)
+    container = found.task.runtime
+    assert isinstance(container, ContainerSpec)
+    return evolve(found, task=evolve(found.task, runtime=evolve(container, mounts=(Mount("/data", source),))))
+
+
+def test_a_task_returns_to_the_data_of_those_that_have_its_network() -> None:
+    world = World("w1 w2 w3")
+    world.create(service("vpn", replicas=1))
+    world.create(with_data("web", "data", "service:VPN"))
+    world.pass_time(5)
+    ((_, home),) = places(world, "web").items()
+    others = {"w1", "w2", "w3"} - {home}
+    for name in sorted(others):
+        world.set_node(name, availability=Availability.PAUSE)
+    world.create(service("other"))
+    world.run()
+    for name in sorted(others):
+        world.set_node(name, availability=ACTIVE)
+    for task in (*world.running("vpn"), *world.running("web")):
+        world.report(task.id, TaskState.FAILED, exit_code=1)
+    world.pass_time(60)
+    assert places(world, "vpn") == places(world, "web") == {1: home}, "other nodes have fewer tasks"
+    world.remove("web")
+    world.set_node(home, availability=DRAIN)
+    world.pass_time(60)
+    assert places(world, "vpn") != {1: home}, "nobody needs it there any more"
+
+
+def test_both_move_with_the_data_from_a_drained_node() -> None:
+    world = MovingWorld("w1 w2 w3")
+    world.create(service("vpn", replicas=1))
+    world.create(with_data("web", "data"))
+    world.pass_time(5)
+    ((_, home),) = places(world, "web").items()
+    world.set_node(home, availability=DRAIN)
+    world.finish()
+    assert places(world, "vpn") == places(world, "web") not in ({}, {1: home})
+
+
+def test_data_on_two_nodes_keep_no_common_network_from_starting() -> None:
+    world = World("w1 w2")
+    for node, name in (("w1", "a"), ("w2", "b")):
+        other = "w2" if node == "w1" else "w1"
+        world.set_node(other, availability=Availability.PAUSE)
+        world.create(with_data(name, f"of-{name}", ""))
+        world.run()
+        world.set_node(other, availability=ACTIVE)
+    for name in "ab":
+        world.declare(with_data(name, f"of-{name}"))
+    world.create(service("vpn", replicas=1))
+    world.pass_time(60)
+    assert places(world, "vpn") == places(world, "a") == {1: "w1"} and not places(world, "b")
+
+
+@settings(max_examples=30, deadline=None)
+@given(st.lists(st.tuples(st.sampled_from(("w1", "w2", "w3")), st.sampled_from(("drain", "down"))), max_size=5))
+def test_they_meet_again_after_whatever_happened_to_their_nodes(events: list[tuple[str, str]]) -> None:
+    world = World("w1 w2 w3")
+    world.create(service("vpn"))
+    world.create(service("web", "service:vpn"))
+    world.pass_time(5)
+    for name, event in events:
+        if event == "drain":
+            world.set_node(name, availability=DRAIN)
+        else:
+            world.set_node(name, state=NodeState.DOWN)
+        world.pass_time(60)
+        world.set_node(name, availability=ACTIVE, state=NodeState.READY)
+        world.new_leader()
+        world.pass_time(60)
+        for task in world.live("web"):  # as its node does once its network has gone with the other container
+            if task.status.state is TaskState.RUNNING and task.node_id != places(world, "vpn").get(task.slot):
+                world.report(task.id, TaskState.FAILED)
+        world.pass_time(60)
+        assert places(world, "web") == places(world, "vpn") and len(places(world, "web")) == 2

@@ -1,0 +1,56 @@
+"""A turn of the scheduler is bounded, however much there is to place."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarm.model.states import NodeState
+from tests.plan.scheduler.world import World
+
+
+def test_a_large_group_is_poured_in_slices_over_the_same_pool() -> None:
+    world = World()
+    world.nodes(7)
+    world.service("web", replicas=2500)
+    world.lead()
+    world.tasks("web", 2500)
+    built: list[int] = []
+    while world.keys:
+        world.step()
+        assert world.memory is not None
+        pool = world.memory.group_pool("web.1")
+        if pool is not None:
+            built.append(pool.changes)
+    assert set(built) == {1}
+    assert world.plans == 3
+    assert sorted(world.spread("web").values()) == [357] * 6 + [358]
+
+
+def test_more_blocked_groups_than_a_plan_can_look_at_come_to_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Going on with what is left must not begin with the blocked groups again."""
+    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_A_PLAN", 2)
+    world = World()
+    world.node("n1", state=NodeState.DOWN)
+    for number in range(7):
+        world.service(f"s{number}")
+        world.tasks(f"s{number}", 1)
+    world.run()
+    world.node("n2", state=NodeState.DOWN)
+    before = world.plans
+    world.run()
+    assert world.plans - before <= 7
+    assert len(world.wake) == 7
+
+
+def test_many_nodes_are_read_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarm.plan.scheduler.turn.NODES_A_PLAN", 3)
+    world = World()
+    world.nodes(10)
+    world.service("web", replicas=20)
+    world.tasks("web", 20)
+    world.run()
+    assert world.plans > 6
+    assert set(world.spread("web").values()) == {2}
+    ids = world.tasks("web", 1)
+    world.run()
+    assert world.where(ids[0]) == "n00"

@@ -1,0 +1,211 @@
+"""A world whose services have volumes of drivers: with the real planners, a storage system that attaches each volume to one node
+at a time, and nodes that mount. Calls may fail, and lose their answers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from attrs import evolve
+
+from swarm.model.changes import Change, Create, Delete, Kind, Update
+from swarm.model.ids import NodeId
+from swarm.model.objects import Node, NodeStatus, Task
+from swarm.model.specs import (
+    ContainerSpec,
+    DriverDescription,
+    DriverVolumeSpec,
+    Mode,
+    Mount,
+    NodeDescription,
+    Replicated,
+    ServiceSpec,
+    TaskSpec,
+    Topology,
+)
+from swarm.model.states import ClaimStep, MountType, NodeState, TaskState, VolumeScope
+from swarm.model.versions import VERSION
+from swarm.model.volumes.csi import Claim, DriverVolume, owner_of
+from swarm.model.volumes.mounts import driver_volumes
+from swarm.plan.scheduler.planner import Scheduler
+from swarm.plan.volumes.csi.planner import DriversPlanner
+from swarm.plan.volumes.csi.requests import answer_of, controller_request
+from swarm.plan.volumes.csi.steps import Answer, answered, is_mounted, released
+from tests.plan import world
+from tests.plan.world import FAST, CountingIds
+
+DRIVER = "disk"
+OK = Answer()
+
+
+def no_fault(method: str) -> str:
+    return ""
+
+
+class World(world.World):
+    """`fault` says of each call whether it is to `refuse` or to `lose` its answer."""
+
+    def __init__(self, nodes: str = "") -> None:
+        super().__init__(nodes, all=[Scheduler(), *world.planners(), DriversPlanner()])
+        self.fault: Callable[[str], str] = no_fault
+        self.attached: dict[str, set[str]] = {}
+        """The storage system: by a volume's handle, the nodes that have it."""
+        self.mounted: set[tuple[str, str]] = set()
+        """Nodes and volumes."""
+        self.busy: set[str] = set()
+        """Nodes that cannot unmount."""
+        self.made = 0
+
+    def add_node(
+        self,
+        name: str,
+        state: NodeState = NodeState.READY,
+        *,
+        zone: str = "",
+        most: int = 0,
+        attaches: bool = True,
+        driver: str = DRIVER,
+        problem: str = "",
+    ) -> None:
+        place = Topology({"zone": zone} if zone else {})
+        there = DriverDescription(driver, f"{name}.disk", most, place, attaches, attaches, attaches, problem)
+        drivers = (there,) if driver else ()
+        about = NodeDescription(hostname=name, executors=("docker",), version=VERSION, drivers=drivers)
+        self.commit(Create(Node(NodeId(name), description=about, status=NodeStatus(state, since=self.now))))
+
+    def make(self, name: str = "data", **spec: object) -> None:
+        declared = evolve(DriverVolumeSpec(name, DRIVER), **spec)  # type: ignore[arg-type]
+        self.commit(Create(DriverVolume(f"v{name}", declared, created_at=self.now)))
+
+    def volume(self, name: str = "data") -> DriverVolume:
+        found = self.store.volumes.of_drivers.named(name)
+        assert found is not None, f"no volume {name}"
+        return found
+
+    def where(self, name: str = "db") -> list[str]:
+        return sorted(task.node_id for task in self.running(name))
+
+    def error(self, name: str = "db") -> str:
+        """Why a waiting task waits."""
+        return next(task.status.error for task in self.live(name) if task.status.state is TaskState.PENDING)
+
+    def program(self, task: Task) -> str:
+        return ""
+
+    def lose(self, name: str) -> None:
+        """A node is lost, and its lease is over."""
+        self.set_node(name, state=NodeState.DOWN)
+        self.mounted = {one for one in self.mounted if one[0] != name}
+        for task in list(self.store.tasks_of_node(NodeId(name))):
+            if not task.status.state.is_terminal:
+                self.report(task.id, TaskState.FAILED, error="lost")
+
+    def remove_node(self, name: str, end: TaskState = TaskState.ORPHANED) -> None:
+        super().remove_node(name, end)
+        self.mounted = {one for one in self.mounted if one[0] != name}
+
+    # --- drivers ---------------------------------------------------------------------------------------------------
+    def agents(self) -> bool:
+        return self._nodes_mount() | self._nodes_call() | super().agents()
+
+    def _step(self, task: Task) -> TaskState | None:
+        spec = self.store.spec_of(task)
+        for source in driver_volumes(spec) if spec is not None else ():
+            owner = owner_of(spec, task.slot, task.node_id)
+            volume = self.store.volumes.of_drivers.meant(source, owner)
+            is_there = volume is not None and (task.node_id, volume.id) in self.mounted
+            if task.desired <= TaskState.COMPLETE and not is_there:
+                return None
+        return super()._step(task)
+
+    def _nodes_call(self) -> bool:
+        moved = False
+        for volume in list(self.store.volumes.of_drivers.all()):
+            if volume.call is not None and volume.call.node_id not in self.silent:
+                self._keep(volume, answered(volume, volume.call.ticket, self._call(volume), self.now))
+                moved = True
+        return moved
+
+    def _keep(self, volume: DriverVolume, after: DriverVolume | None) -> None:
+        change: Change = Delete(Kind.DRIVER_VOLUME, volume.id, volume.version) if after is None else Update(after)
+        self.commit(change)
+
+    def _call(self, volume: DriverVolume) -> Answer:
+        method, asked = controller_request(volume, {}, Topology())
+        fault = self.fault(method)
+        if fault == "refuse":
+            return Answer("RESOURCE_EXHAUSTED", "no more")
+        answer = self._storage(method.rpartition("/")[2], asked)
+        return Answer("DEADLINE_EXCEEDED", "no answer") if fault == "lose" else answer
+
+    def _storage(self, name: str, asked: dict[str, object]) -> Answer:
+        handle, node = str(asked.get("volume_id", asked.get("name"))), str(asked.get("node_id"))
+        if name == "CreateVolume":
+            self.attached.setdefault(handle, set())
+            made = {"volume_id": handle, "volume_context": {}, "capacity_bytes": 1, "accessible_topology": []}
+            return answer_of(f"Controller/{name}", {"volume": made})
+        holders = self.attached[handle] if name != "DeleteVolume" else self.attached.get(handle, set())
+        if name == "DeleteVolume":
+            assert not holders, f"{handle} is deleted while {holders} have it"
+            self.attached.pop(handle, None)
+        elif name == "ControllerPublishVolume":
+            single = asked["volume_capability"]["access_mode"]["mode"] <= 2  # type: ignore[index]
+            assert not single or not holders - {node}, f"{handle} is on {holders}, and {node} gets it"
+            holders.add(node)
+        else:
+            mounted = {f"{node}.disk" for node, name in self.mounted if f"swarm-v{name}" == handle}
+            assert node not in mounted, f"{handle} is detached while {node} has it mounted"
+            holders.discard(node)
+        return OK
+
+    def _nodes_mount(self) -> bool:
+        before = set(self.mounted)
+        for volume in list(self.store.volumes.of_drivers.all()):
+            for claim in volume.claims:
+                if claim.node_id in self.silent:
+                    continue
+                if claim.step is ClaimStep.ATTACHED and any(
+                    self._uses(task, volume, claim) for task in self.store.tasks()
+                ):
+                    self._mount(volume, claim)
+                elif claim.step is ClaimStep.RELEASING and claim.node_id not in self.busy:
+                    self.mounted.discard((claim.node_id, volume.id))
+                    self._keep(volume, released(volume, claim.node_id))
+                    return True
+        self.mounted = {
+            (node, name)
+            for node, name in self.mounted
+            if node in self.silent
+            or ((one := self.store.volumes.of_drivers.named(name)) is not None and one.claim_of(NodeId(node)))
+        }
+        return self.mounted != before
+
+    def _uses(self, task: Task, volume: DriverVolume, claim: Claim) -> bool:
+        spec = self.store.spec_of(task)
+        is_there = task.node_id == claim.node_id and TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
+        return is_there and spec is not None and is_mounted(volume, spec, task)
+
+    def _mount(self, volume: DriverVolume, claim: Claim) -> None:
+        able = [one for node in self.store.nodes() for one in node.description.drivers if one.attaches]
+        if able:
+            assert claim.node_name in self.attached[volume.handle], "it is mounted only where it is attached"
+        others = {
+            node for node, name in self.mounted if name == volume.id and node not in (*self.silent, claim.node_id)
+        }
+        assert volume.spec.scope is VolumeScope.MULTI or not others, f"{volume.id} is mounted on {others}, too"
+        self.mounted.add((claim.node_id, volume.id))
+
+
+def database(
+    name: str = "db", source: str = "data", *, mode: Mode | None = None, image: str = "1", read_only: bool = False
+) -> ServiceSpec:
+    mounts = (Mount("/data", source, MountType.CLUSTER, read_only),)
+    mode = mode or Replicated(1)
+    return ServiceSpec(
+        name,
+        TaskSpec(ContainerSpec(image, mounts=mounts), restart=FAST),
+        mode,
+        at_most_one=isinstance(mode, Replicated) and mode.replicas == 1,
+    )
+
+
+__all__ = ["CountingIds", "World", "database"]
